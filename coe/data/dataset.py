@@ -37,6 +37,7 @@ from coe.data.rows import Rows
 from coe.data.time_order import first_times_of_groups, splits_by_time, time_blocks
 from coe.errors import InvalidInput, Problem
 from coe.types import BoolArray, FloatArray, IntArray
+from coe.types.notes import Note, with_code
 from coe.types.pool import Column
 from coe.types.tables import SPLITS, CountedOnce, Sample, describe_divided_group
 
@@ -95,7 +96,7 @@ class DataSummary:
     """The file or folder that was read."""
     image_paths: tuple[Path, ...] = field(default=(), compare=False, repr=False)
     """The image files that a table names."""
-    notes: tuple[str, ...] = ()
+    notes: tuple[Note, ...] = ()
     """Warnings about files that were left out, and about features that are suddenly empty."""
     labels: tuple[str, ...] = ()
     """All labels, if rows have any number of them. The classes are then their sets."""
@@ -113,28 +114,22 @@ class DataSummary:
             labels = f"{len(self.labels)} labels in {self.classes:,} distinct sets"
         return f"{self.name}: {self.rows:,} rows of {self.item}, {labels}"
 
-    def warnings(self) -> list[str]:
+    def warnings(self) -> list[Note]:
         """Return the lines that may point to a mistake in the data, or in how it was read."""
-        lines = list(self.notes)
+        lines = list(with_code("from_earlier_release", self.notes))
         if self.set_aside:
-            lines.append(f"not features: {', '.join(self.set_aside)}")
-
-        for what, names in (
-            ("counted as different classes", self.alike),
-            ("classes with only one row", self.single),
-        ):
-            if names:
-                more = f" and {len(names) - MAX_SHOWN} more" if len(names) > MAX_SHOWN else ""
-                lines.append(f"{what}: {', '.join(names[:MAX_SHOWN])}{more}")
+            lines.append(Note("columns_not_features", f"not features: {', '.join(self.set_aside)}"))
+        if self.alike:
+            lines.append(Note("similar_classes", f"counted as different classes: {_first_names(self.alike)}"))
+        if self.single:
+            lines.append(Note("single_row_classes", f"classes with only one row: {_first_names(self.single)}"))
 
         if self.minus_one:
-            lines.append(
-                f"label -1 counts as a class ({self.minus_one:,} rows); if it means unlabeled, remove these rows"
-            )
+            text = f"label -1 counts as a class ({self.minus_one:,} rows); if it means unlabeled, remove these rows"
+            lines.append(Note("label_minus_one", text))
         if self.disputed:
-            lines.append(
-                f"duplicates have conflicting labels for {self.disputed:,} of the rows: the most frequent label is used"
-            )
+            text = f"duplicates have conflicting labels for {self.disputed:,} of the rows"
+            lines.append(Note("conflicting_labels", f"{text}: the most frequent label is used"))
         return lines
 
     def __str__(self) -> str:
@@ -157,6 +152,11 @@ class DataSummary:
         parts = ", ".join(f"{count:,} {name}" for name, count in self.splits.items())
         left = sum(self.splits.values())
         return "\n".join([*lines, f"{left:,} rows remain: {parts}" if left < self.rows else parts])
+
+
+def _first_names(names: Sequence[str]) -> str:
+    more = f" and {len(names) - MAX_SHOWN} more" if len(names) > MAX_SHOWN else ""
+    return f"{', '.join(names[:MAX_SHOWN])}{more}"
 
 
 @dataclass(frozen=True)

@@ -10,6 +10,7 @@ from coe.data.parts import find_empty
 from coe.data.table import Place, Table
 from coe.data.table_reader import MAX_CHANCE
 from coe.types import BoolArray
+from coe.types.notes import Note
 
 MIN_RUN_ROWS = 10
 """Fewer consecutive empty cells are never reported."""
@@ -65,12 +66,12 @@ class EmptyCells:
         )
 
 
-def empty_column_warnings(table: Table, names: Iterable[str]) -> list[str]:
+def empty_column_warnings(table: Table, names: Iterable[str]) -> list[Note]:
     """Return the warnings about these columns of a loaded table."""
     warnings = []
     for name in names:
         cells = EmptyCells(name)
         cells.add(find_empty(table.columns[name], is_csv=table.is_csv), table.place)
         if warning := cells.warning():
-            warnings.append(warning)
+            warnings.append(Note("empty_cells", warning))
     return warnings

@@ -7,6 +7,7 @@ from collections.abc import Iterable, Iterator, Sequence
 from pathlib import Path, PurePath
 
 from coe.data.images import ENDINGS, HEIC_ENDINGS, class_folders
+from coe.types.notes import Note
 
 _SYSTEM_FILES = ("thumbs.db", "desktop.ini")
 _KEPT_ENDINGS = (".jpg", ".jpeg", ".jpe", ".jfif", ".mpo", ".png", ".apng", ".webp")
@@ -31,7 +32,7 @@ def count_by_class(folder: Path) -> dict[str, int]:
     return counts if len(counts) > 1 and all(counts.values()) else {}
 
 
-def left_out_warnings(folder: Path, used: Sequence[Path]) -> Iterator[str]:
+def left_out_warnings(folder: Path, used: Sequence[Path]) -> Iterator[Note]:
     """Yield a warning for each reason why files below a folder are not among those that are `used`."""
     used_paths = set(used)
     used_folders = {path.parent for path in used}
@@ -44,16 +45,22 @@ def left_out_warnings(folder: Path, used: Sequence[Path]) -> Iterator[str]:
     for reason, paths in by_reason.items():
         subject = "1 file is" if len(paths) == 1 else f"{len(paths):,} files are"
         more = ", ..." if len(paths) > 1 else ""
-        yield f"{subject} left out ({paths[0]}{more}): {reason}"
+        yield Note("files_left_out", f"{subject} left out ({paths[0]}{more}): {reason}")
 
 
-def format_warnings(names: Iterable[str]) -> Iterator[str]:
+def format_warnings(names: Iterable[str]) -> Iterator[Note]:
     """Yield a warning for each format of the data's files that the service treats differently."""
     for ending, count in Counter(PurePath(name).suffix.lower() for name in names).items():
         if ending in _SLOW_ENDINGS:
-            yield f"{ending} files ({count:,}) are timed as PNG, so their decoding time and size differ from the plan's"
+            yield Note(
+                "image_format_mistimed",
+                f"{ending} files ({count:,}) are timed as PNG, so their decoding time and size differ from the plan's",
+            )
         elif ending and ending not in (*ENDINGS, *_KEPT_ENDINGS, *_RARE_ENDINGS):
-            yield f"requests cannot have the format of the {ending} files ({count:,}): send such images as PNG"
+            yield Note(
+                "image_format_not_served",
+                f"requests cannot have the format of the {ending} files ({count:,}): send such images as PNG",
+            )
 
 
 def _visible_files(folder: Path, used_folders: set[Path]) -> Iterator[Path]:

@@ -16,6 +16,7 @@ from coe.data.label_column import few, no_such_column
 from coe.data.table import Cells
 from coe.errors import InvalidInput, Problem
 from coe.types import FloatArray, IntArray
+from coe.types.notes import Note
 from coe.types.pool import Column
 
 
@@ -53,7 +54,7 @@ class Rows:
     possible_ids: Mapping[str, Cells] = field(default_factory=dict)
     other_columns: tuple[str, ...] = ()
     has_images: bool = False
-    notes: tuple[str, ...] = ()
+    notes: tuple[Note, ...] = ()
     image_paths: tuple[Path, ...] = ()
     labels: tuple[str, ...] = ()
     times: FloatArray | None = None

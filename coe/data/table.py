@@ -12,6 +12,7 @@ from numpy.typing import NDArray
 from coe.data.labels import spelled
 from coe.data.records import NoCell, as_list
 from coe.errors import InvalidInput, Problem
+from coe.types.notes import Note
 
 Cells = Sequence[Any] | NDArray[Any]
 C = TypeVar("C")
@@ -31,7 +32,7 @@ class Table:
     """Column -> the names of its classes, for each `ClassLabel` of Hugging Face's `datasets`."""
     problems: Mapping[str, Problem] = field(default_factory=dict)
     """For each column that must not be used, the reason, such as a part that lacks it."""
-    notes: tuple[str, ...] = ()
+    notes: tuple[Note, ...] = ()
     """Warnings about the files and rows that were left out."""
 
     def __len__(self) -> int:

@@ -12,6 +12,7 @@ from coe.data.parts import Part, RawBlock
 from coe.data.table import EmptyTable, Table, concatenate_cells
 from coe.data.table_folders import Listing, PartFile
 from coe.errors import InvalidInput, Problem
+from coe.types.notes import Note
 
 BLOCK_ROWS = 65_536
 BLOCK_BYTES = 32 * 2**20
@@ -84,15 +85,17 @@ class TableReader:
         return self.parts[0].part.is_csv
 
     @property
-    def notes(self) -> tuple[str, ...]:
+    def notes(self) -> tuple[Note, ...]:
         """The warnings about files and rows that are not in the table."""
         notes = []
         if self._left_out:
-            notes.append(f"Left out of {self.name}, as they are not parts of the table: {', '.join(self._left_out)}.")
+            text = f"Left out of {self.name}, as they are not parts of the table: {', '.join(self._left_out)}."
+            notes.append(Note("files_left_out", text))
 
         n_blank_rows = sum(opened.part.n_blank_rows for opened in self._opened)
         if n_blank_rows:
-            notes.append(f"Rows of {self.name} that are left out because all their cells are empty: {n_blank_rows:,}.")
+            text = f"Rows of {self.name} that are left out because all their cells are empty: {n_blank_rows:,}."
+            notes.append(Note("empty_rows", text))
         return tuple(notes)
 
     def malformed_lines(self) -> Iterator[Problem]:

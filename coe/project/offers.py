@@ -16,6 +16,7 @@ from coe.members.devices.occupancy import occupied_gpus
 from coe.project.file import ProjectFile
 from coe.project.sites import unlinked_site_warnings
 from coe.types import Offer, Prices
+from coe.types.notes import Note, with_code
 
 
 def offers_of(
@@ -104,29 +105,32 @@ def named_offers(file: ProjectFile, prices: Prices) -> list[Offer]:
     return [offer for offer in offers if (offer.node_type, offer.region) in names]
 
 
-def offer_warnings(file: ProjectFile, available: Sequence[Offer], planned: Sequence[Offer]) -> Iterator[str]:
+def offer_warnings(file: ProjectFile, available: Sequence[Offer], planned: Sequence[Offer]) -> Iterator[Note]:
     """Yield warnings about planned GPUs that are not free, retired types, and keys that have no effect."""
-    yield from unlinked_site_warnings(file.sites, available)
+    yield from with_code("sites_unlinked", unlinked_site_warnings(file.sites, available))
 
     if machines.is_here(file.machines):
         planned_types = {offer.accelerator for offer in planned}
         device_ids = {gpu.device_id for gpu in local_hardware.visible_gpus() if gpu.accelerator in planned_types}
         for gpu in occupied_gpus() if device_ids else ():
             if gpu.device_id in device_ids:
-                yield f"{gpu.text}. The plan counts on it, so replicas may fail there: {gpu.remedy}."
+                yield Note(
+                    "gpu_occupied", f"{gpu.text}. The plan counts on it, so replicas may fail there: {gpu.remedy}."
+                )
 
     if not is_cluster(file):
         for offer in filter(instance_types.is_retired, planned):
-            yield (
+            yield Note(
+                "retired_instance_type",
                 f"{machines.name_of(offer)} is retired, so new nodes cannot be launched. To choose among current "
-                f"types, write `machines: {(offer.provider or '').lower()}`."
+                f"types, write `machines: {(offer.provider or '').lower()}`.",
             )
 
     if allows_spot(file) and planned and all(offer.market != "spot" for offer in available):
         remedy = "remove it"
         if rented := [offer for offer in planned if offer.market == "on_demand"]:
             remedy = machines.spot_remedy(max(rented, key=lambda offer: offer.usd_per_hour), catalog_of(file))
-        yield f"`spot` has no effect, because nothing in `machines` has a spot price: {remedy}."
+        yield Note("spot_unused", f"`spot` has no effect, because nothing in `machines` has a spot price: {remedy}.")
 
 
 def is_cluster(file: ProjectFile) -> bool:

@@ -15,7 +15,6 @@ from prometheus_client.parser import text_string_to_metric_families
 import coe
 from benchmarks.classifiers.virtual_service import LOAD_PER_S, VirtualService, write_project
 from coe.errors import InvalidInput
-from coe.project.classifiers.notes import Measured
 from coe.project.classifiers.serve.replanned import plan_for_update
 from coe.project.on_cluster import remember, remote_ledger, update_command
 from coe.project.opening import kind_of
@@ -160,7 +159,7 @@ def test_a_service_that_runs_as_planned_keeps_its_fleet(project):
     assert view.replanning is None
     assert check.plan.nodes == first.nodes
     assert project.report().month.single_usd == pytest.approx(monthly(first).single_usd)
-    assert any(isinstance(note, Measured) and "large on c7i.large" in note.text for note in check.notes)
+    assert any(note.code == "measured_timings" and "large on c7i.large" in note.text for note in check.notes)
 
 
 @pytest.mark.usefixtures("project")

@@ -27,6 +27,7 @@ from coe.members.base import Checked, make_runner
 from coe.members.checks.class_order import line_with
 from coe.members.predict import answered
 from coe.types import BoolArray, FloatArray, IntArray, Member, Pool
+from coe.types.notes import Note, with_code
 
 RUNNERS = ("sklearn", "xgboost", "lightgbm", "catboost", "onnx")
 SAMPLE_ROWS = 1000
@@ -89,13 +90,14 @@ def _read_by_pandas(path: Path, data: DataSet, every: NDArray[Any]) -> Any:
     return frame
 
 
-def compare(member: Member, pool: Pool, folder: Path, sample: FileSample) -> list[str]:
+def compare(member: Member, pool: Pool, folder: Path, sample: FileSample) -> list[Note]:
     """Warnings about a model; `InvalidInput` that shows a row where it answers otherwise than its library."""
     if member.runner == "onnx" and not _has_labels(member, pool, folder):
         return []
     ours, runner = _asked(member, {}, pool, folder, sample)
     with closing(runner):
-        sentences = [*runner.inner.notes(), *_differences(member, runner, pool, sample, ours.answers)]
+        sentences = list(with_code("other_library_version", runner.inner.notes()))
+        sentences += _differences(member, runner, pool, sample, ours.answers)
         unsaid = runner.inner.unsaid_options()
     for key, value in unsaid.items():
         changed, runner = _asked(member, {key: value}, pool, folder, sample)
@@ -133,7 +135,7 @@ def _asked(
     return _Outcome(answers, answers == sample.y, (errors**2).sum(axis=1, dtype=np.float64)), runner
 
 
-def _differences(member: Member, runner: Checked, pool: Pool, sample: FileSample, ours: IntArray) -> Iterator[str]:
+def _differences(member: Member, runner: Checked, pool: Pool, sample: FileSample, ours: IntArray) -> Iterator[Note]:
     """A sentence where the library cannot be asked, or differs by chance or by rounding; `InvalidInput` for other differences."""
 
     def theirs(frame: Any) -> IntArray:
@@ -142,26 +144,32 @@ def _differences(member: Member, runner: Checked, pool: Pool, sample: FileSample
 
     unchecked = f"{member.name} was not compared with its library's own predict"
     if sample.frame is None:
-        yield f"{unchecked}: pandas is not installed, or cannot read {sample.file} with default options."
+        yield Note(
+            "not_compared_with_library",
+            f"{unchecked}: pandas is not installed, or cannot read {sample.file} with default options.",
+        )
         return
     try:
         own = theirs(sample.frame)
     except Exception as error:  # the model's own code may raise anything
         reason = " ".join(f"{type(error).__name__}: {error}".split())[:MAX_SHOWN]
-        yield f"{unchecked}, which fails on {sample.file} as read by pandas ({reason})."
+        yield Note(
+            "not_compared_with_library", f"{unchecked}, which fails on {sample.file} as read by pandas ({reason})."
+        )
         return
     if not (differs := own != ours).any():
         return
     count = f"{differs.sum():,} of {len(ours):,}"
     if (theirs(sample.frame) != own).any():
-        yield f"{unchecked}, whose answers are random."
+        yield Note("not_compared_with_library", f"{unchecked}, whose answers are random.")
         return
     is_float32 = sample.x.dtype == np.float32
     rounded = sample.frame.astype(dict.fromkeys(sample.frame.select_dtypes("float"), np.float32))
     if is_float32 and differs.mean() <= MAX_ROUNDED and (theirs(rounded) == ours).all():
-        yield (
+        yield Note(
+            "differs_from_library",
             f"{member.name} differs from its library's own predict on {count} rows, because it receives numbers "
-            "as float32. The figures describe the answers that are served."
+            "as float32. The figures describe the answers that are served.",
         )
         return
     row = int(differs.argmax())
@@ -184,20 +192,22 @@ def _differences(member: Member, runner: Checked, pool: Pool, sample: FileSample
     )
 
 
-def _about_option(member: Member, key: str, line: str, ours: _Outcome, changed: _Outcome) -> Iterator[str]:
+def _about_option(member: Member, key: str, line: str, ours: _Outcome, changed: _Outcome) -> Iterator[Note]:
     """A sentence on an option that changes the answers, where the model's file cannot tell whether it is right."""
     if not (count := int((changed.answers != ours.answers).sum())):
         return
     gain = ours.brier - changed.brier
     if key == "trees":
-        yield (
+        yield Note(
+            "early_stopping_ignored",
             f"{member.name} was trained with early stopping and saved as a Booster, so all its trees are used, as "
             f"in Booster.predict. Stopping at the best iteration, as XGBClassifier does, changes {count:,} of "
-            f"{len(gain):,} answers. To do so, write `{line}`; to keep all trees, write `trees: all`."
+            f"{len(gain):,} answers. To do so, write `{line}`; to keep all trees, write `trees: all`.",
         )
     elif gain.mean() > 2 * gain.std() / np.sqrt(len(gain)):  # a paired test, at two standard errors
-        yield (
+        yield Note(
+            "zeros_may_be_missing",
             f"{member.name} seems to have been trained on a sparse matrix, where zero means missing: with zeros "
             f"as missing values, its accuracy is {changed.is_right.mean():.1%} instead of "
-            f"{ours.is_right.mean():.1%}. If so, write `{line}`."
+            f"{ours.is_right.mean():.1%}. If so, write `{line}`.",
         )

@@ -30,6 +30,7 @@ from coe.project.kind import (
 )
 from coe.storage import files
 from coe.types import FloatArray, Plan, Scenario
+from coe.types.notes import with_code
 
 if TYPE_CHECKING:
     from coe.deploy.blueprint import Blueprint
@@ -275,8 +276,7 @@ class Classifiers(ProjectKind):
         from coe.project.classifiers.live.observing import observe_service
 
         warnings = observe_service(self.results, self.results.stages)
-        if notice := pin_notice(self.project.cache):
-            warnings.append(notice)
+        warnings += with_code("release_pinned", [pin_notice(self.project.cache)])
 
         check = self.results.estimate(load=load, what_if=what_if, is_brief=is_brief)
         return replace(check, notes=(*warnings, *check.notes))

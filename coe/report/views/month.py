@@ -10,6 +10,7 @@ from coe.router.scaling import replica_bounds
 from coe.types import Plan
 from coe.types.base import significant
 from coe.types.loads import TYPICAL_PEAK_TO_MEAN, Headroom, Month, MonthCost, rate_text
+from coe.types.notes import Note
 
 ENABLE = "`service: {scaling: true}`"
 
@@ -81,14 +82,15 @@ def unpriced_autoscaling_advice(plan: Plan) -> str:
     return f"If the load is a daily peak, autoscaling may release nodes: write {_mean_and_peak(plan)}, and {ENABLE}."
 
 
-def load_warnings(plan: Plan, varying: Plan | None) -> Iterator[str]:
+def load_warnings(plan: Plan, varying: Plan | None) -> Iterator[Note]:
     """Yield the ways in which the load endangers the SLO or the saving. See `constant_load_note` for the arguments."""
     if varying is not None and varying.baseline is not None:
         cost = monthly(varying)
         if cost.single_usd is not None and not cost.is_single and cost.single_usd < (1 - SAME) * cost.usd:
-            yield (
+            yield Note(
+                "autoscaled_baseline_cheaper",
                 f"If the load is a daily peak, {varying.baseline.in_words}, autoscaled, would cost about "
-                f"{dollars(cost.single_usd)}, less than this fixed fleet. Describe it with {_mean_and_peak(plan)}."
+                f"{dollars(cost.single_usd)}, less than this fixed fleet. Describe it with {_mean_and_peak(plan)}.",
             )
 
     month = plan.month
@@ -98,15 +100,19 @@ def load_warnings(plan: Plan, varying: Plan | None) -> Iterator[str]:
     headroom = month.headroom
     allowed_late = 1 - plan.workload.latency_quantile
     if month.load_kind == "constant":
-        yield f"With a constant load, autoscaling releases no nodes. Describe it with {_mean_and_peak(plan)}."
+        yield Note(
+            "autoscaling_constant_load",
+            f"With a constant load, autoscaling releases no nodes. Describe it with {_mean_and_peak(plan)}.",
+        )
     elif cut := _cut_deployments(plan, month):
-        yield _ceiling_text(cut)
+        yield Note("max_replicas_overloaded", _ceiling_text(cut))
     elif headroom is not None and (not headroom.is_met or headroom.late > allowed_late or headroom.advised):
-        yield _headroom_text(headroom, plan.workload.latency_quantile)
+        yield Note("low_headroom", _headroom_text(headroom, plan.workload.latency_quantile))
     elif month.autoscaled.above_capacity > allowed_late:
-        yield (
+        yield Note(
+            "load_above_capacity",
             f"{_percent(month.autoscaled.above_capacity)} of the requests arrive above capacity: lower "
-            "`target_utilization` or raise `min_replicas` in `service.scaling`."
+            "`target_utilization` or raise `min_replicas` in `service.scaling`.",
         )
 
 

@@ -13,13 +13,13 @@ from coe.cost.capacity import TOKENIZE_S_PER_CHAR, items_per_query
 from coe.cost.machines import bandwidth_gbit_per_s
 from coe.cost.network import BYTES_PER_GBIT, router_traffic
 from coe.errors import CoeError
-from coe.project.classifiers.notes import Note, Remark
 from coe.project.classifiers.stages.payloads import SMALL_BYTES
 from coe.scheduler.effort import Effort
 from coe.scheduler.request import PlanRequest
 from coe.scheduler.schedule import peak_plan
 from coe.types import Plan, Profile
 from coe.types.base import significant
+from coe.types.notes import Note, NoteCode
 from coe.types.workloads import Payload
 
 MIN_SHARE = 0.3
@@ -38,18 +38,21 @@ def bottleneck_notes(plan: Plan, request: PlanRequest) -> Iterator[Note]:
 
     if payload.tokenized_chars:
         router_ms = significant(1e3 * TOKENIZE_S_PER_CHAR * payload.tokenized_chars, 2)
-        yield Remark(f"For `long_texts`, routers count tokens. The plan allows {router_ms} ms per query for that.")
+        yield Note(
+            "router_tokenizes",
+            f"For `long_texts`, routers count tokens. The plan allows {router_ms} ms per query for that.",
+        )
     if plan.pool.token_limits and payload.request_bytes <= SMALL_BYTES:
         return
 
-    yield Remark(f"Planned for {_describe_requests(plan, payload)}. See `service.request_format`.")
+    yield Note("request_size", f"Planned for {_describe_requests(plan, payload)}. See `service.request_format`.")
     yield from _unknown_bandwidth_warnings(plan)
 
     with suppress(CoeError):  # a plan that only a simulation can accept has no such comparison
         yield from _share_warnings(plan, payload, request)
 
 
-def _share_warnings(plan: Plan, payload: Payload, request: PlanRequest) -> Iterator[str]:
+def _share_warnings(plan: Plan, payload: Payload, request: PlanRequest) -> Iterator[Note]:
     def usd_per_hour(changed: PlanRequest) -> float:
         unsimulated = replace(changed.for_cascades(plan.cascade).for_price_only(), effort=Effort.BOUND)
         return peak_plan(unsimulated).cost.usd_per_hour_allocation
@@ -67,21 +70,26 @@ def _share_warnings(plan: Plan, payload: Payload, request: PlanRequest) -> Itera
 
     # Either of the two may hide the other, by needing the same nodes.
     max_usd = (1 - MIN_SHARE) * full_usd
+    code: NoteCode
     if without_preprocessing <= max_usd < without_bytes:
+        code = "preprocessing_bottleneck"
         cause = "Preprocessing sets the bill: without it"
         remaining_usd = without_preprocessing
     elif without_bytes <= max_usd < without_preprocessing:
+        code = "network_bottleneck"
         cause = "The network sets the bill: with small requests"
         remaining_usd = without_bytes
     elif without_both <= max_usd:
+        code = "preprocessing_and_network_bottleneck"
         cause = "Preprocessing and the network set the bill: without them"
         remaining_usd = without_both
     else:
         return
 
-    yield (
+    yield Note(
+        code,
         f"{cause}, the planned load would cost {1 - remaining_usd / full_usd:.0%} less. "
-        f"It is {_describe_requests(plan, payload)}. {_advice(plan, payload)}"
+        f"It is {_describe_requests(plan, payload)}. {_advice(plan, payload)}",
     )
 
 
@@ -114,7 +122,7 @@ def _advice(plan: Plan, payload: Payload) -> str:
     return "If clients can send smaller inputs, use such inputs as `data`."
 
 
-def _unknown_bandwidth_warnings(plan: Plan) -> Iterator[str]:
+def _unknown_bandwidth_warnings(plan: Plan) -> Iterator[Note]:
     workload = plan.workload
     is_one_node = sum(node.count for node in plan.nodes) == 1
     items_per_s = 0.0 if is_one_node else workload.rate_per_s * items_per_query(plan)
@@ -122,8 +130,9 @@ def _unknown_bandwidth_warnings(plan: Plan) -> Iterator[str]:
 
     unknown = [offer.part_of or offer.node_type for offer in plan.offers if bandwidth_gbit_per_s(offer) is None]
     if unknown and gbit_per_s > workload.target_utilisation * SLOWEST_GBIT_PER_S:
-        yield (
+        yield Note(
+            "unknown_bandwidth",
             f"Each router's node carries {significant(gbit_per_s, 2)} Gbit/s, but the bandwidth of "
             f"{', '.join(dict.fromkeys(unknown))} is unknown, so the plan may need more nodes. State it with the key "
-            "`network_gbit_per_s` of each entry in `machines`."
+            "`network_gbit_per_s` of each entry in `machines`.",
         )

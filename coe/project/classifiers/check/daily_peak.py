@@ -6,8 +6,7 @@ from collections.abc import Iterator
 
 from coe.cost.model import HOURS_PER_MONTH
 from coe.errors import Command
-from coe.project.classifiers.notes import Note, Tip
-from coe.project.classifiers.stages.stored_results import stored_advice
+from coe.project.classifiers.stages.stored_results import stored_notes
 from coe.project.folder import ProjectFolder
 from coe.report.money import monthly
 from coe.report.views.month import load_warnings, unpriced_autoscaling_advice
@@ -15,18 +14,19 @@ from coe.scheduler.month import can_shrink, has_nodes_to_release, with_daily_cyc
 from coe.scheduler.request import PlanRequest
 from coe.types import Plan
 from coe.types.loads import TYPICAL_PEAK_TO_MEAN
+from coe.types.notes import Note
 
 
 def daily_peak_notes(project: ProjectFolder, plan: Plan, request: PlanRequest) -> Iterator[Note]:
     """Yield a warning if the autoscaled baseline would beat a fixed plan, and a tip if the plan could shrink."""
 
-    def warnings() -> list[str]:
+    def warnings() -> list[Note]:
         return list(load_warnings(plan, with_daily_cycle(plan, request, is_baseline_only=True)))
 
     if has_nodes_to_release(plan) and _baseline_may_win(plan):
-        yield from stored_advice(project, "autoscaled-baseline", list[str], request, warnings, plan)
+        yield from stored_notes(project, "autoscaled-baseline", request, warnings, plan)
     if can_shrink(plan):
-        yield Tip(f"{unpriced_autoscaling_advice(plan)} For the saving: {Command('plan')}")
+        yield Note("autoscaling", f"{unpriced_autoscaling_advice(plan)} For the saving: {Command('plan')}")
 
 
 def _baseline_may_win(plan: Plan) -> bool:

@@ -5,7 +5,6 @@ from __future__ import annotations
 import math
 from collections.abc import Collection, Iterator, Mapping
 
-from coe.project.classifiers.notes import Ceiling, NoStandby, Note, Remark
 from coe.report.money import timing_error_factors
 from coe.router.fleet import Fleet
 from coe.router.scaling import (
@@ -22,6 +21,7 @@ from coe.scheduler.request import PlanRequest
 from coe.scheduler.standbys import needs_standby
 from coe.types import SURVIVING_UTILISATION, Placement, Plan, Scaling
 from coe.types.hardware import ALWAYS_PAID
+from coe.types.notes import Note
 from coe.types.plan_parts import Standby
 from coe.utils.bisection import bisect
 
@@ -32,9 +32,10 @@ MAX_FACTOR = 10.0
 def late_replica_notes(plan: Plan, request: PlanRequest) -> Iterator[Note]:
     """Yield a warning if a plan meets its SLO only because its slowest replicas get so little traffic."""
     if late := late_deployments(plan, request.pins):
-        yield (
+        yield Note(
+            "slow_replicas",
             f"The plan meets the latency SLO in simulation, but {describe_late(late)}. "
-            "To avoid that, allow more of the faster nodes under `machines`."
+            "To avoid that, allow more of the faster nodes under `machines`.",
         )
 
 
@@ -43,16 +44,16 @@ def fleet_notes(plan: Plan, scaling: Scaling) -> Iterator[Note]:
     if all(placement.api is not None for placement in plan.placements):
         return
 
-    line = cost_ceiling_line(plan, scaling)
-    yield line if _cuts_plan(plan, scaling) else Ceiling(line)
+    yield Note("max_cost_below_plan" if _cuts_plan(plan, scaling) else "cost_ceiling", cost_ceiling_line(plan, scaling))
 
     fleet = Fleet.of(plan, scaling)
     for standby in plan.standbys:
         replicas = _replicas_in_outage(plan, fleet, standby)
         if not fleet.can_afford(replicas):
-            yield Remark(
+            yield Note(
+                "ceiling_cuts_standby",
                 f"At the peak load, the ceiling allows only part of {standby.placement.deployment}, a fallback, or "
-                f"none of it. To allow it all, {_remedy(plan, fleet.rent_usd_per_hour(replicas))}."
+                f"none of it. To allow it all, {_remedy(plan, fleet.rent_usd_per_hour(replicas))}.",
             )
 
 
@@ -74,7 +75,7 @@ def standby_notes(plan: Plan, scaling: Scaling, pinned: Collection[str]) -> Iter
             by_remedy.setdefault(remedy, []).append(placements[0].label)
 
     for remedy, models in by_remedy.items():
-        yield NoStandby(f"No standby for {', '.join(models)}, should an instance type sell out: {remedy}.")
+        yield Note("no_standby", f"No standby for {', '.join(models)}, should an instance type sell out: {remedy}.")
 
 
 def _standby_remedy(plan: Plan, placement: Placement, scaling: Scaling, pinned: Collection[str]) -> str:

@@ -8,7 +8,6 @@ from functools import partial
 
 from coe.cascade.evaluate import route
 from coe.cascade.rare_classes import recall_losses
-from coe.project.classifiers.notes import Opportunity
 from coe.project.classifiers.stages.pipeline import Stages
 from coe.project.classifiers.stages.stored_results import stored_advice
 from coe.report.money import dollars, monthly
@@ -16,6 +15,7 @@ from coe.scheduler.request import PlanRequest
 from coe.scheduler.trade_offs import cheaper_leader, gain_on, monthly_rent_usd, unused_rows
 from coe.types import Plan
 from coe.types.cascades import gain_line, points
+from coe.types.notes import Note
 
 MIN_GAIN = 0.005
 """A smaller lead over the plan or the reference model is not worth a line."""
@@ -23,7 +23,7 @@ MARGIN_Z = 3.5
 """The standard errors between the expected gain and the proposed one. A second test on the same rows needs 2.7."""
 
 
-def gain_notes(stages: Stages, plan: Plan, request: PlanRequest) -> Iterator[Opportunity]:
+def gain_notes(stages: Stages, plan: Plan, request: PlanRequest) -> Iterator[Note]:
     """Yield the note, if there is such a cascade. Its accuracy on the certification rows is not read."""
     workload = plan.workload
     cost = monthly(plan)
@@ -57,7 +57,8 @@ def gain_notes(stages: Stages, plan: Plan, request: PlanRequest) -> Iterator[Opp
     if likely_gain <= 0:
         remedy = f"To get the best accuracy for that rent, replace `accuracy` with `budget: {math.ceil(usd)} USD/month`"
 
-    yield Opportunity(
+    yield Note(
+        "more_accurate_cascade",
         f"{leader.cascade.in_words} looks {points(round(gain, 3))} more accurate than {workload.reference} on the "
-        f"{sample.splits[0]} rows, for {dollars(usd)} a month. It is not certified. {remedy}."
+        f"{sample.splits[0]} rows, for {dollars(usd)} a month. It is not certified. {remedy}.",
     )

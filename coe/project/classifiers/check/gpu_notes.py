@@ -15,11 +15,11 @@ from coe.cost.gpu_rates import RATES
 from coe.errors import Command, Infeasible, InvalidInput
 from coe.members.base import BatchReply
 from coe.profiling.estimate import profiles_on
-from coe.project.classifiers.notes import Note, Remark, Tip
 from coe.report.money import dollars, monthly
 from coe.scheduler.request import PlanRequest
 from coe.scheduler.schedule import schedule
 from coe.types import Member, Plan, Pool, Profiles
+from coe.types.notes import Note
 from coe.types.provenance import timing_estimates
 from coe.types.tables import PredictionTable
 
@@ -43,16 +43,18 @@ def changed_decisions(plan: Plan, certified: PredictionTable, reruns: Mapping[st
 
     setting = f"With {', '.join(reruns)} on {gpu}"
     if not changed_answers and not changed_tiers:
-        return Remark(
-            f"{setting}, all {len(certified):,} certification rows get the same decision as in the certificate."
+        return Note(
+            "gpu_same_decisions",
+            f"{setting}, all {len(certified):,} certification rows get the same decision as in the certificate.",
         )
 
     accuracy_before = certified.mean(before.answer == certified.labels)
     accuracy_after = certified.mean(after.answer == certified.labels)
-    return (
+    return Note(
+        "gpu_changes_decisions",
         f"{setting}, {changed_answers:,} of {len(certified):,} certification rows get a different answer and "
         f"{changed_tiers:,} end in a different tier: accuracy {accuracy_after:.2%} instead of {accuracy_before:.2%}. "
-        "The certificate does not cover this change."
+        "The certificate does not cover this change.",
     )
 
 
@@ -68,7 +70,7 @@ def _with_reruns(table: PredictionTable, reruns: Mapping[str, BatchReply]) -> Pr
     return replace(table, answers=answers, probs=probs)
 
 
-def unmeasured_gpus(plan: Plan, times: Mapping[str, CoreTimes]) -> Iterator[str]:
+def unmeasured_gpus(plan: Plan, times: Mapping[str, CoreTimes]) -> Iterator[Note]:
     """Yield a warning for each of the plan's GPU types and precisions whose estimates rest on a datasheet alone."""
     estimates = timing_estimates(plan.profile_origins)
 
@@ -80,15 +82,16 @@ def unmeasured_gpus(plan: Plan, times: Mapping[str, CoreTimes]) -> Iterator[str]
             unmeasured |= {(gpu.name, precision) for precision in precisions if not RATES.is_measured(gpu, precision)}
 
     for name, precision in sorted(unmeasured):
-        yield (
+        yield Note(
+            "gpu_unmeasured",
             f"coe has no published measurement of the {name} in {precision}, so its speed is estimated from its "
-            f"datasheet alone. To time the models on it, run: {Command('plan', '--measure', 'auto')}"
+            f"datasheet alone. To time the models on it, run: {Command('plan', '--measure', 'auto')}",
         )
 
 
 def float16_saving(
     plan: Plan, times: Mapping[str, CoreTimes], request: PlanRequest, *, is_explicit: bool = False
-) -> Tip | None:
+) -> Note | None:
     """Describe the estimated saving if the plan's networks on GPUs ran in float16. None if it is negligible.
 
     With `is_explicit`, `coe.yaml` has a `cascade`, in which a new variant must be named to be used.
@@ -132,11 +135,12 @@ def float16_saving(
 
     variants = ", ".join(f"{name}.float16" for name in candidates)
     selection = f", and name {variants} in `cascade`" if is_explicit else ""
-    return Tip(
+    return Note(
+        "float16",
         f"In float16 this cascade would cost about {1 - float16_usd / float32_usd:.0%} less "
         f"(a further {dollars(float32_usd - float16_usd)} a month; estimated, not certified). "
         f"To certify it, add `precision: [float32, float16]` to {', '.join(candidates)}{selection}.{rival}",
-        float32_usd - float16_usd,
+        saved_usd=float32_usd - float16_usd,
     )
 
 

@@ -8,9 +8,10 @@ from collections.abc import Iterator, Sequence
 from coe.cost.capacity import GPU_PROCESS_GIB, decoding_threads
 from coe.data.images import LARGE_DECODING_BYTES
 from coe.types import Placement, Plan, Profiles
+from coe.types.notes import Note
 
 
-def memory_warnings(plan: Plan, profiles: Profiles, decoding_bytes: Sequence[int], *, is_fast: bool) -> Iterator[str]:
+def memory_warnings(plan: Plan, profiles: Profiles, decoding_bytes: Sequence[int], *, is_fast: bool) -> Iterator[Note]:
     """Yield a warning for each instance type that may run out of memory, and one if decoding cannot use its threads.
 
     Args:
@@ -35,17 +36,19 @@ def memory_warnings(plan: Plan, profiles: Profiles, decoding_bytes: Sequence[int
         needed_gib = round(images_gib[nodes.node_type] / nodes.count, 1)
         free_gib = max(0.0, plan.offer(nodes.node_type).memory_gib - models_gib[nodes.node_type] / nodes.count)
         if needed_gib > free_gib:
-            yield (
+            yield Note(
+                "image_memory",
                 f"Decoding the largest images may take {needed_gib} GiB on each {nodes.node_type}, but its models "
-                f"leave {free_gib:.1f} GiB. {remedy}, or choose `machines` with more memory."
+                f"leave {free_gib:.1f} GiB. {remedy}, or choose `machines` with more memory.",
             )
 
     # Decoding time is roughly proportional to memory, and one thread does all the work on large images.
     threads = max((_threads(plan, placement) for placement in placements), default=1)
     if threads * sum(large) > sum(decoding_bytes):
-        yield (
+        yield Note(
+            "serial_image_decoding",
             f"{len(large):,} of the images are so large that a replica decodes them one at a time. The plan assumes "
-            f"{threads} threads, so it may not sustain the load. {remedy}."
+            f"{threads} threads, so it may not sustain the load. {remedy}.",
         )
 
 

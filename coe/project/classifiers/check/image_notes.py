@@ -15,7 +15,6 @@ from coe.members.images.steps import MIN_DECODED_SIDE
 from coe.profiling.fast_preprocessing import ModeTimes, time_modes, with_fast_steps
 from coe.project.cache import digest
 from coe.project.classifiers.check.image_memory import memory_warnings
-from coe.project.classifiers.notes import Note, Tip
 from coe.project.classifiers.stages.plans import Plans
 from coe.report.money import dollars, monthly
 from coe.scheduler.request import PlanRequest
@@ -23,6 +22,7 @@ from coe.scheduler.schedule import schedule
 from coe.storage import files
 from coe.types import Member, Plan, Profiles
 from coe.types.base import significant
+from coe.types.notes import Note
 from coe.types.pool import IMAGE_FILE_RUNNERS
 
 MIN_SAVED_SHARE = 0.2
@@ -38,7 +38,10 @@ def image_notes(plans: Plans, plan: Plan, request: PlanRequest) -> Iterator[Note
     if not pool.is_picture:
         if file.preprocessing == "fast":
             remedy = "Add `resize` to the ONNX and torch models, or remove it." if pool.is_pixels else "Remove it."
-            yield f"`preprocessing: fast` has no effect, because the models receive no image files. {remedy}"
+            yield Note(
+                "preprocessing_unused",
+                f"`preprocessing: fast` has no effect, because the models receive no image files. {remedy}",
+            )
         return
 
     is_fast = file.preprocessing == "fast"
@@ -46,9 +49,10 @@ def image_notes(plans: Plans, plan: Plan, request: PlanRequest) -> Iterator[Note
     max_pixels, errors = _inspect_images(plans, min_side)
     if errors:
         name, reason = next(iter(errors.items()))
-        yield (
+        yield Note(
+            "undecodable_images",
             f"{len(errors):,} of the images cannot be decoded and get no answer, such as '{name}' ({reason}). "
-            "Replace or remove them."
+            "Replace or remove them.",
         )
 
     memory_bytes = [decoding_bytes(content, min_side) for content in plans.students.data.x[:, 0]]
@@ -100,13 +104,14 @@ def _propose_fast_preprocessing(plans: Plans, plan: Plan, request: PlanRequest) 
     fast_usd = _monthly_usd(plans, plan, request, modes)
 
     if fast_usd is None:
-        yield Tip(f"{advice}; the saving is unknown until the models are timed again. {caveat}")
+        yield Note("fast_preprocessing", f"{advice}; the saving is unknown until the models are timed again. {caveat}")
     elif round(fast_usd) >= round(usd):
-        yield Tip(f"{advice}; at this load, that frees no node. {caveat}")
+        yield Note("fast_preprocessing", f"{advice}; at this load, that frees no node. {caveat}")
     else:  # shown even if another tip would save more
-        yield (
+        yield Note(
+            "fast_preprocessing_saves",
             f"{advice}, for an estimated {dollars(fast_usd)} a month instead of {dollars(usd)}. {caveat} "
-            "To keep them, write `preprocessing: standard`."
+            "To keep them, write `preprocessing: standard`.",
         )
 
 

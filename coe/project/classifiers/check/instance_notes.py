@@ -14,7 +14,6 @@ from coe.planner.branch_and_bound import solve_root
 from coe.planner.candidates import build_candidate
 from coe.project.cache import digest
 from coe.project.classifiers.keys.placement_key import parse_placement
-from coe.project.classifiers.notes import Note, Remark, Tip
 from coe.project.classifiers.stages.plans import Plans
 from coe.project.classifiers.stages.pricing import Hardware
 from coe.project.folder import showing
@@ -27,6 +26,7 @@ from coe.scheduler.request import PlanRequest
 from coe.scheduler.schedule import schedule
 from coe.storage import files
 from coe.types import FrozenModel, Offer, Plan, Profiles
+from coe.types.notes import Note
 from coe.types.provenance import timing_estimates
 
 MIN_SAVING = 0.1
@@ -41,14 +41,15 @@ class CheaperTypes(FrozenModel):
     names: tuple[str, ...] = ()
     usd_per_month: float = 0.0
 
-    def tip(self, plan: Plan) -> Tip:
+    def tip(self, plan: Plan) -> Note:
         """Return the advice to add them."""
         usd = monthly(plan).usd
         saved_usd = usd - self.usd_per_month
-        return Tip(
+        return Note(
+            "cheaper_instance_types",
             f"Add {' and '.join(self.names)} to `machines` to save an estimated {saved_usd / usd:.0%}: "
             f"{dollars(self.usd_per_month)} a month instead of {dollars(usd)}.",
-            saved_usd,
+            saved_usd=saved_usd,
         )
 
 
@@ -176,8 +177,16 @@ def int8_notes(plans: Plans, plan: Plan) -> Iterator[Note]:
         measure = f"To measure it: {Command('plan', '--measure', 'ADDRESS')}"
         slowdown = f"{VNNI_SPEEDUP:g} times slower"
         if times.used_vnni and has_vnni(offer) is False:
-            yield f"{model} with VNNI, which {offer.node_type} lacks. It is assumed to be {slowdown} there. {measure}"
+            yield Note(
+                "vnni_missing",
+                f"{model} with VNNI, which {offer.node_type} lacks. It is assumed to be {slowdown} there. {measure}",
+            )
         elif times.used_vnni and has_vnni(offer) is None:
-            yield f"{model} with VNNI. If {offer.node_type} lacks that, it is about {slowdown} than planned. {measure}"
+            yield Note(
+                "vnni_unknown",
+                f"{model} with VNNI. If {offer.node_type} lacks that, it is about {slowdown} than planned. {measure}",
+            )
         elif not times.used_vnni and has_vnni(offer):
-            yield Remark(f"{model} without VNNI, so it may be faster on {offer.node_type}. {measure}")
+            yield Note(
+                "vnni_may_be_faster", f"{model} without VNNI, so it may be faster on {offer.node_type}. {measure}"
+            )

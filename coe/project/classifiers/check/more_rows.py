@@ -7,7 +7,6 @@ from collections.abc import Iterator
 from coe.cascade.thresholds import cost_with_more_rows
 from coe.members.code import fingerprint
 from coe.members.devices.assignment import using_all_cores
-from coe.project.classifiers.notes import Tip
 from coe.project.classifiers.stages.distillation import MAX_TRAINING_ROWS, Distillation
 from coe.project.classifiers.stages.embeddings import embedding_once
 from coe.project.classifiers.stages.pipeline import Stages
@@ -17,6 +16,7 @@ from coe.students.learning_curve import LearningCurve, measure_learning_curve
 from coe.students.recipe import TrainingSet
 from coe.students.training import text_encoder_recipe
 from coe.types import Front, Plan
+from coe.types.notes import Note
 from coe.types.pool import STUDENT
 
 MIN_GAIN_FROM_ROWS = 0.02
@@ -24,7 +24,7 @@ MIN_GAIN_FROM_ROWS = 0.02
 FACTORS = (1, 2, 4)
 
 
-def more_rows_note(project: ProjectFolder, stages: Stages, plan: Plan) -> Iterator[Tip]:
+def more_rows_note(project: ProjectFolder, stages: Stages, plan: Plan) -> Iterator[Note]:
     """Yield an estimate of what twice and four times as many unlabeled rows would save, if they would save anything."""
     front = stages.cascades.front()
     is_smallest_fleet = sum(node.count for node in plan.nodes) <= plan.router.nodes and not plan.apis
@@ -49,9 +49,10 @@ def more_rows_note(project: ProjectFolder, stages: Stages, plan: Plan) -> Iterat
 
     now, doubled, quadrupled = (f"{share:.0%} with {count:,}" for count, share in shares.items())
     basis = "" if curve is None else " and extrapolating the students' learning curve"
-    yield Tip(
+    yield Note(
+        "more_rows",
         "More rows would certify larger savings. Estimated cost of model calls relative to "
-        f"{front.reference} alone, excluding the router{basis}: {now} rows, {doubled}, {quadrupled}."
+        f"{front.reference} alone, excluding the router{basis}: {now} rows, {doubled}, {quadrupled}.",
     )
 
 

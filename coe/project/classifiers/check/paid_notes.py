@@ -6,10 +6,10 @@ from collections.abc import Iterator, Sequence
 
 from coe.cost.model import HOURS_PER_MONTH
 from coe.cost.paid_capacity import idle_nodes, idle_usd_per_hour, may_be_paid
-from coe.project.classifiers.notes import Note, Remark
 from coe.report.money import dollars
 from coe.types import Offer, Plan
 from coe.types.hardware import ALWAYS_PAID
+from coe.types.notes import Note
 
 
 def paid_capacity_line(plan: Plan) -> str:
@@ -36,23 +36,26 @@ def paid_key_notes(plan: Plan, offers: Sequence[Offer]) -> Iterator[Note]:
         offer for offer in offers if offer.market in ALWAYS_PAID and offer.quota is None and offer.paid is None
     ]
     if rents_nodes and uncounted:
-        yield (
+        yield Note(
+            "paid_nodes_uncounted",
             f"{_names(uncounted)}: priced only if used. If you already pay for such nodes, give their number in "
-            "`machines`, as in `quota: 1, paid: true`, and they fill first. Otherwise, add `paid: false`."
+            "`machines`, as in `quota: 1, paid: true`, and they fill first. Otherwise, add `paid: false`.",
         )
 
     spare = [offer for offer in offers if may_be_paid(offer) and counts.get(offer.node_type) != offer.quota]
     if spare and rents_nodes:
         hourly_usd = sum(((offer.quota or 0) - counts.get(offer.node_type, 0)) * offer.usd_per_hour for offer in spare)
-        yield (
+        yield Note(
+            "paid_nodes_idle",
             f"The plan rents nodes while {_names(spare)} stays idle, and the costs leave out those "
             f"{dollars(HOURS_PER_MONTH * hourly_usd)} a month. If you already pay for it, add `paid: true` to its "
-            "entry in `machines`, and it fills first. Otherwise, add `paid: false`."
+            "entry in `machines`, and it fills first. Otherwise, add `paid: false`.",
         )
     elif spare:
-        yield Remark(
+        yield Note(
+            "spare_paid_nodes",
             f"The costs leave out the unused nodes of {_names(spare)}. To compare whole invoices, add `paid: true` to "
-            "their entries in `machines`."
+            "their entries in `machines`.",
         )
 
 

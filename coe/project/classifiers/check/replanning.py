@@ -5,6 +5,7 @@ from __future__ import annotations
 from collections import Counter
 from collections.abc import Iterator, Sequence
 from dataclasses import replace
+from functools import partial
 
 import numpy as np
 
@@ -12,7 +13,6 @@ from coe.cost.fees import HOSTED, deployment_placements
 from coe.cost.machines import is_part_of_here
 from coe.errors import Command, Infeasible
 from coe.project.classifiers.check.plan_text import node_list
-from coe.project.classifiers.notes import Measured, Note, PlanChange
 from coe.project.classifiers.stages.pipeline import Stages
 from coe.project.classifiers.stages.stored_results import stored_advice
 from coe.project.folder import ProjectFolder
@@ -27,6 +27,7 @@ from coe.scheduler.request import PlanRequest
 from coe.scheduler.schedule import schedule
 from coe.types import Placement, Plan, Profiles
 from coe.types.base import significant
+from coe.types.notes import Note
 from coe.types.observations import BatchCurve, ObservedTiming
 
 
@@ -52,22 +53,23 @@ def replanning_notes(project: ProjectFolder, stages: Stages, plan: Plan, request
 # --- The running plan and the new one ---
 
 
-def _plan_change(served: Plan, plan: Plan, reasons: Sequence[str]) -> PlanChange:
+def _plan_change(served: Plan, plan: Plan, reasons: Sequence[str]) -> Note:
     running_usd, usd = monthly(served).usd, monthly(plan).usd
     is_same_cost = abs(usd - running_usd) <= SAME * running_usd
     running = f"Running plan: {dollars(running_usd)} a month, on {node_list(served)}."
     reason = f"Reason: {'; '.join(reasons or ['the service has confirmed the estimates, which now need no margin'])}."
 
+    change = partial(Note, "plan_change", running_usd=running_usd, usd=usd, reasons=reasons)
     if is_same_cost and _layout(served) == _layout(plan):
         measured = f" Measured: {'; '.join(reasons)}." if reasons else ""
-        return PlanChange(f"{running} It is still the cheapest.{measured}", running_usd, usd, tuple(reasons), False)
+        return change(f"{running} It is still the cheapest.{measured}", changes_fleet=False)
 
     difference = f"{dollars(abs(usd - running_usd))} {'less' if usd < running_usd else 'more'}"
     cascade = "" if plan.cascade.tiers == served.cascade.tiers else ", with the cascade below"
     difference = "the same" if is_same_cost else difference
     new = f"New plan: {dollars(usd)} a month ({difference}), on {node_list(plan)}{cascade}."
     lines = [running, new, reason, *_resizing_steps(served, plan)]
-    return PlanChange("\n".join(lines), running_usd, usd, tuple(reasons), True)
+    return change("\n".join(lines), changes_fleet=True)
 
 
 def _resizing_steps(served: Plan, plan: Plan) -> Iterator[str]:
@@ -146,7 +148,7 @@ def _load_reasons(served: Plan, plan: Plan) -> Iterator[str]:
 # --- Measurements ---
 
 
-def _measured_notes(plan: Plan, timings: Sequence[ObservedTiming]) -> Iterator[Measured]:
+def _measured_notes(plan: Plan, timings: Sequence[ObservedTiming]) -> Iterator[Note]:
     """Say which of the plan's timings the service has measured, which are extrapolated, and which remain estimates."""
     by_device = {(timing.member, timing.accelerator): timing for timing in timings}
     measured = []
@@ -173,12 +175,13 @@ def _measured_notes(plan: Plan, timings: Sequence[ObservedTiming]) -> Iterator[M
 
     if timings:
         others = "; ".join([*unmeasured, "other instance types"])
-        yield Measured(
-            f"Measured by the service: {'; '.join(measured) or 'none of this plan'}. Not measured: {others}."
+        yield Note(
+            "measured_timings",
+            f"Measured by the service: {'; '.join(measured) or 'none of this plan'}. Not measured: {others}.",
         )
 
 
-def _contradictions(stages: Stages, plan: Plan, request: PlanRequest) -> Iterator[str]:
+def _contradictions(stages: Stages, plan: Plan, request: PlanRequest) -> Iterator[Note]:
     """Warn about written timings that the service contradicts, with the price of the plan for the measured ones."""
     observed = stages.timings.observed_timings()
     profiles = stages.timings.uncorrected_profiles()
@@ -202,7 +205,8 @@ def _contradictions(stages: Stages, plan: Plan, request: PlanRequest) -> Iterato
         outcome = f"a plan costs {dollars(usd)} a month instead of {dollars(monthly(plan).usd)}"
     except Infeasible:
         outcome = "no plan meets the requirements"
-    yield (
+    yield Note(
+        "timing_contradicted",
         f"The plan obeys `timings`, but the service measured that {', and '.join(contradicted)}. With the measured "
-        f"times, {outcome}. To use them, remove those entries from `timings`, and run {Command('check')}."
+        f"times, {outcome}. To use them, remove those entries from `timings`, and run {Command('check')}.",
     )

@@ -3,21 +3,29 @@
 Its text has the saving, the cascade, the guarantee and the nodes, then the warnings, then one next step. Everything
 else is in `Check.details`, which `coe plan` prints.
 
-`verdict.py` computes the result. `plan_text.py`, `recall_text.py` and `cheaper_model.py` format parts of it.
+`verdict.py` computes the result, and `note_list.py` collects its notes.
+`plan_text.py`, `recall_text.py` and `cheaper_model.py` format parts of it.
 """
 
 from __future__ import annotations
 
 from collections.abc import Iterator
 from dataclasses import asdict, dataclass
+from typing import Any
 
 from coe.cost.paid_capacity import idle_nodes
 from coe.data.dataset import DataSummary
-from coe.data.labels import in_yaml
 from coe.errors import Command
 from coe.planner.cpu_time import CpuTime
-from coe.project.classifiers.check.cheaper_model import CheaperModel, serve_anyway_advice
+from coe.project.classifiers.check.cheaper_model import CheaperModel
 from coe.project.classifiers.check.instance_notes import CheaperTypes
+from coe.project.classifiers.check.note_list import (
+    all_notes,
+    cost_tips,
+    listed_warnings,
+    load_balancer_notes,
+    passed_over_notes,
+)
 from coe.project.classifiers.check.notebook_view import check_html
 from coe.project.classifiers.check.outage_text import outage_lines, outages_as_dicts
 from coe.project.classifiers.check.owned_gpus import headline, owned_fleet_lines
@@ -25,25 +33,12 @@ from coe.project.classifiers.check.paid_notes import paid_capacity_line
 from coe.project.classifiers.check.plan_text import node_list, passed_over, placement_comparison, tier_table
 from coe.project.classifiers.check.recall_text import agreement_lines, recall_lines, recall_warning
 from coe.project.classifiers.check.simpler_option import SimplerOption
-from coe.project.classifiers.notes import (
-    Ceiling,
-    Flags,
-    Measured,
-    NoStandby,
-    Note,
-    Opportunity,
-    PlanChange,
-    Replicas,
-    Tip,
-    UnusedGpu,
-)
+from coe.project.classifiers.notes import upgraded
 from coe.report.findings.transfer import describe_transfer, planned_transfer
 from coe.report.money import against_cheapest_single, monthly, usd_range
 from coe.report.savings import saving_breakdown
 from coe.report.views.month import (
-    autoscaling_advice,
     constant_load_note,
-    load_warnings,
     month_as_dict,
     month_lines,
     node_ranges,
@@ -52,9 +47,19 @@ from coe.router.audit_sizing import AuditForecast
 from coe.scheduler.owned_fleet import OwnedFleet
 from coe.types import Certificate, Plan
 from coe.types.cascades import ClassFound, points
-from coe.types.load_limits import needs_load_balancer
 from coe.types.loads import LoadCurve
+from coe.types.notes import Note, NoteCode
 from coe.types.recall_losses import RecallLoss
+
+_FLEET_CODES: tuple[NoteCode, ...] = (
+    "measured_timings",
+    "cost_ceiling",
+    "no_standby",
+    "deployment_replicas",
+    "deployment_timing",
+    "moderation_flags",
+)
+"""The remarks that are shown below the nodes."""
 
 
 @dataclass(frozen=True)
@@ -80,6 +85,7 @@ class Check:
         is_rebalanced: Whether rare classes seem to be more frequent in the data than in production.
         comparisons: A sentence for every model that was compared with its library's pipeline.
         notes: Warnings, tips and remarks about the data, the predictions, the timings and the instance types.
+            `all_notes` adds those that follow from the other fields.
         is_written: Whether `coe.yaml` has a `cascade`.
         refusal: Why that cascade is not certified and cannot be served. Empty if it is certified.
         cheapest: The plan without the `placement` in `coe.yaml`. None if that key is not set.
@@ -122,9 +128,9 @@ class Check:
 
     def __str__(self) -> str:
         cost = monthly(self.plan)
-        warnings = [f"  - {warning}" for warning in self._warning_lines()]
+        warnings = [f"  - {warning}" for warning in listed_warnings(self)]
         data = "" if self.found is None else f"Data: {self.found.headline}."
-        opportunities = [note.text for note in self.notes if isinstance(note, Opportunity)]
+        opportunities = [note.text for note in self.notes if note.code == "more_accurate_cascade"]
         tip = self.best_tip
 
         return _join_paragraphs(
@@ -146,6 +152,9 @@ class Check:
 
     def __repr__(self) -> str:
         return str(self)
+
+    def __setstate__(self, state: dict[str, Any]) -> None:
+        vars(self).update(state, notes=tuple(map(upgraded, state.get("notes", ()))))
 
     def _repr_html_(self) -> str:
         return check_html(str(self), self.plan)
@@ -227,33 +236,33 @@ class Check:
                 "reasons": list(change.reasons),
             },
             "warnings": list(self.warnings),
+            "notes": [note.as_dict() for note in self.all_notes],
             "classes": [recall.model_dump() for recall in self.classes],
             "recall_losses": [loss.model_dump() for loss in self.recall_losses],
             "passed_over": None if rejected is None else rejected.model_dump(),
         }
 
     @property
+    def all_notes(self) -> tuple[Note, ...]:
+        """Every warning, tip and remark, in this order. Each has a `code`, a `severity` and a `text`."""
+        return all_notes(self)
+
+    @property
     def warnings(self) -> tuple[str, ...]:
-        """The text of all notes, after the warning about rare classes if there is one."""
+        """The texts of `notes`, whatever their severity, after the warning about rare classes if there is one."""
         return tuple(filter(None, [recall_warning(self.plan.workload, self.recall_losses), *map(str, self.notes)]))
 
     @property
-    def plan_change(self) -> PlanChange | None:
+    def plan_change(self) -> Note | None:
         """The running plan beside this one, if the service has measured something that the running plan lacks."""
-        return next((note for note in self.notes if isinstance(note, PlanChange)), None)
+        return next((note for note in self.notes if note.code == "plan_change"), None)
 
     @property
-    def best_tip(self) -> Tip | None:
+    def best_tip(self) -> Note | None:
         """The change that would save most. None if there is none, or if something else must be settled first."""
         if self.refusal or self.is_choice_open:
             return None
-
-        tips = [note for note in self.notes if isinstance(note, Tip)]
-        if self.cheaper_types is not None:
-            tips.append(self.cheaper_types.tip(self.plan))
-        if (advice := autoscaling_advice(self.plan, self.daily_cycle)) is not None:
-            tips.append(Tip(*advice))
-        return max(tips, key=lambda tip: tip.saved_usd, default=None)
+        return max(cost_tips(self), key=lambda tip: tip.saved_usd, default=None)
 
     @property
     def is_choice_open(self) -> bool:
@@ -291,15 +300,9 @@ class Check:
         They name a cheaper cascade that was rejected for missing a class, and give the recall of classes that are
         rare, have a guarantee, or differ from the reference model's.
         """
-        workload = self.plan.workload
-        if (rejected := passed_over(self.plan)) is not None:
-            if rejected.is_single and not workload.is_label_free and not workload.seeks_accuracy:
-                advice = serve_anyway_advice(rejected.cascade, workload, is_explicit=self.is_written)
-                yield f"{rejected} {advice}".rstrip()
-            else:
-                yield str(rejected)
+        yield from passed_over_notes(self)
 
-        if workload.is_label_free:
+        if self.plan.workload.is_label_free:
             yield from agreement_lines(self.plan, self.classes)
         else:
             yield from recall_lines(self.plan, self.classes)
@@ -322,11 +325,8 @@ class Check:
             yield f"Nodes, autoscaled: {node_ranges(month.autoscaled)}."
         else:
             yield f"Nodes, running 24/7: {node_list(plan)}."
-        if needs_load_balancer(self.plan):
-            yield f"One node's proxy cannot carry this load, so clients need a load balancer. See {Command('plan')}."
-        yield from (
-            note.text for note in self.notes if isinstance(note, Measured | Ceiling | NoStandby | Replicas | Flags)
-        )
+        yield from load_balancer_notes(plan)
+        yield from (note for note in self.notes if note.code in _FLEET_CODES)
         yield from outage_lines(plan)
         if (transfer := planned_transfer(plan)) is not None:
             yield describe_transfer(plan, transfer, " a month")
@@ -336,37 +336,13 @@ class Check:
 
         unused: dict[str, list[str]] = {}
         for note in self.notes:
-            if isinstance(note, UnusedGpu):
+            if note.code == "unused_gpu":
                 unused.setdefault(note.machine, []).append(note.gpus)
         if unused:
             gpus = "; ".join(f"{', '.join(groups)} of {machine}" for machine, groups in unused.items())
             yield f"Unused GPUs: {gpus}. For the reasons: {Command('plan')}"
 
         yield constant_load_note(plan, None) if month is None else f"Load: {month.load}."
-
-    def _wins_by_gpus(self, rival: CheaperModel) -> bool:
-        """Return whether the rival is the reference model, and takes more owned GPUs for the same cost."""
-        saves_gpus = self.owned_fleet is not None and self.owned_fleet.saves_gpus
-        return saves_gpus and rival.single.member == self.plan.workload.reference and not self.is_choice_open
-
-    def _warning_lines(self) -> Iterator[str]:
-        """Yield what the user should decide, correct or verify."""
-        if self.cheaper_model is not None and not self._wins_by_gpus(self.cheaper_model):
-            yield self.cheaper_model.describe(self.plan.workload, is_explicit=self.is_written)
-        if self.is_choice_open and (advice := autoscaling_advice(self.plan, None)):
-            yield advice[0]  # a fixed fleet may be the only reason why the cascade loses
-
-        if self.is_rebalanced:
-            class_name = in_yaml([self.classes[0].name])[1:-1]  # quoted as needed, without the list's brackets
-            yield (
-                "The classes are balanced in the data. If they are imbalanced in production, accuracy and cost will "
-                f"differ: set their prevalence, as in `prevalence: {{{class_name}: 0.5%}}`."
-            )
-
-        yield from load_warnings(self.plan, self.daily_cycle)
-        yield from (note for note in self.notes if isinstance(note, str))
-        if self.found is not None:
-            yield from self.found.warnings()
 
     def _quality_metrics(self) -> dict[str, float | None]:
         """Return the accuracy. A label-free plan also has a disagreement rate, and its accuracy may be unknown."""

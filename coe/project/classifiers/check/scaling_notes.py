@@ -16,6 +16,7 @@ from coe.simulator.month import REPLICA_START_S
 from coe.types import Placement, Plan, Profiles, Scaling
 from coe.types.base import significant
 from coe.types.loads import LoadCurve
+from coe.types.notes import Note
 from coe.types.scenarios import start_key
 
 
@@ -42,7 +43,7 @@ def deployment_notes(plan: Plan, scaling: Scaling | None, load: LoadCurve) -> It
         yield from ceiling_notes(plan, scaling)
 
 
-def ceiling_notes(plan: Plan, scaling: Scaling | None) -> Iterator[str]:
+def ceiling_notes(plan: Plan, scaling: Scaling | None) -> Iterator[Note]:
     """Yield a warning for each deployment whose maximum is below its planned replicas."""
     for placement in plan.placements:
         ceiling = max_replicas(placement, scaling)
@@ -56,22 +57,31 @@ def ceiling_notes(plan: Plan, scaling: Scaling | None) -> Iterator[str]:
         work_s = work_per_query_s(plan, placement)
         if work_s * plan.workload.rate_per_s > ceiling:
             text += f" Queries beyond about {significant(ceiling / work_s, 2)}/s are rejected."
-        yield f"{text} Set it to null to follow the plan."
+        yield Note("max_replicas_below_plan", f"{text} Set it to null to follow the plan.")
 
 
-def cold_start_notes(plan: Plan, scaling: Scaling, profiles: Profiles, *, has_audits: bool) -> Iterator[str]:
+def cold_start_notes(plan: Plan, scaling: Scaling, profiles: Profiles, *, has_audits: bool) -> Iterator[Note]:
     """Yield the cold start time of each model that may scale to zero, and what happens in the meantime."""
     allowed = deployments_allowed_at_zero(plan, scaling)
     placements = [p for p in plan.placements if p.deployment in allowed and not p.is_overflow]
     for placement in placements:
-        yield f"Cold start of {placement.label} from zero replicas: {_cold_start(plan, placement, scaling, profiles)}."
+        yield Note(
+            "cold_start",
+            f"Cold start of {placement.label} from zero replicas: {_cold_start(plan, placement, scaling, profiles)}.",
+        )
 
     if placements:
-        yield "The SLO does not cover cold starts: queries that need the model get 503 and Retry-After until it runs."
+        yield Note(
+            "cold_start_rejects",
+            "The SLO does not cover cold starts: queries that need the model get 503 and Retry-After until it runs.",
+        )
 
     last_tier = plan.cascade.tiers[-1].members
     if has_audits and any(placement.member in last_tier for placement in placements):
-        yield "Audits are skipped while the last tier is at zero, so they cannot detect drift then."
+        yield Note(
+            "cold_start_skips_audits",
+            "Audits are skipped while the last tier is at zero, so they cannot detect drift then.",
+        )
 
 
 def _cold_start(plan: Plan, placement: Placement, scaling: Scaling, profiles: Profiles) -> str:

@@ -3,21 +3,20 @@
 from __future__ import annotations
 
 import math
-from collections.abc import Iterator
-from functools import partial
+from collections.abc import Iterator, Mapping
 
 from coe.cost.capacity import IN_FLIGHT_PER_REPLICA
+from coe.cost.estimate import CoreTimes
 from coe.cost.fees import HOSTED, deployment_placements
 from coe.cost.machines import gpus_here, is_here
 from coe.errors import Command
 from coe.members.devices import local_hardware
 from coe.profiling.timing_sample import SAMPLE_ROWS
 from coe.project.classifiers.check.gpu_notes import changed_decisions, float16_saving, unmeasured_gpus
-from coe.project.classifiers.notes import Note, Remark, Replicas, Tip
 from coe.project.classifiers.stages.deployments import measurement_file
 from coe.project.classifiers.stages.pipeline import Stages
 from coe.project.classifiers.stages.pricing import PROFILES_FILE
-from coe.project.classifiers.stages.stored_results import stored_advice
+from coe.project.classifiers.stages.stored_results import stored_notes
 from coe.project.classifiers.stages.unused_gpus import UnusedGpus, hidden_gpus
 from coe.project.folder import ProjectFolder
 from coe.project.offers import named_offers
@@ -25,6 +24,7 @@ from coe.scheduler.corrections import MEASURED_BY_SERVICE
 from coe.scheduler.request import PlanRequest
 from coe.types import Plan
 from coe.types.base import significant
+from coe.types.notes import Note
 
 
 def timing_notes(project: ProjectFolder, stages: Stages, plan: Plan, request: PlanRequest) -> Iterator[Note]:
@@ -35,8 +35,9 @@ def timing_notes(project: ProjectFolder, stages: Stages, plan: Plan, request: Pl
     for model, times in nodes.cpu_times.items():
         if model in used_models and times.wait_s:
             wait_ms = significant(1000 * times.wait_s[min(times.wait_s)], 2)
-            yield Remark(
-                f"{model} waits {wait_ms} ms per call (network or sleep), which adds latency and occupies its replica."
+            yield Note(
+                "model_waits",
+                f"{model} waits {wait_ms} ms per call (network or sleep), which adds latency and occupies its replica.",
             )
 
     for server in stages.timings.servers():
@@ -51,25 +52,36 @@ def timing_notes(project: ProjectFolder, stages: Stages, plan: Plan, request: Pl
         for model in sorted(used_models & nodes.cpu_times.keys()):
             tensor = nodes.cpu_times[model].left_on_cpu
             if tensor:
-                yield (
+                yield Note(
+                    "tensor_left_on_cpu",
                     f"{model} will not start on a GPU: {tensor} stays on the CPU. Use register_buffer, or create it "
-                    "on the input's device. (Ignore this if your code moves it to the GPU.)"
+                    "on the input's device. (Ignore this if your code moves it to the GPU.)",
                 )
         yield from nodes.variant_notes(used_models)
         yield from unmeasured_gpus(plan, nodes.cpu_times)
         yield from _changed_decision_notes(stages, plan)
 
-        is_explicit = bool(project.file.cascade)
-        saving = partial(float16_saving, plan, nodes.cpu_times, request, is_explicit=is_explicit)
-        if tip := stored_advice(project, "float16", Tip | None, request, saving, plan, nodes.cpu_times, is_explicit):
-            yield tip
+        yield from _float16_notes(project, plan, nodes.cpu_times, request)
 
     for profile in stages.timings.profiles().profiles:
         if profile.member in used_models and profile.accelerator == HOSTED and profile.row_length is None:
-            yield (
+            yield Note(
+                "timing_unrepresentative",
                 f"{profile.member} was timed on the first {SAMPLE_ROWS} rows, whose lengths are not representative. "
-                f"To time it again, delete {project.cache.path(PROFILES_FILE)} and run: {Command('check', '--yes')}"
+                f"To time it again, delete {project.cache.path(PROFILES_FILE)} and run: {Command('check', '--yes')}",
             )
+
+
+def _float16_notes(
+    project: ProjectFolder, plan: Plan, times: Mapping[str, CoreTimes], request: PlanRequest
+) -> list[Note]:
+    is_explicit = bool(project.file.cascade)
+
+    def tips() -> list[Note]:
+        tip = float16_saving(plan, times, request, is_explicit=is_explicit)
+        return [] if tip is None else [tip]
+
+    return stored_notes(project, "float16", request, tips, plan, times, is_explicit)
 
 
 def _deployment_notes(project: ProjectFolder, plan: Plan, request: PlanRequest) -> Iterator[Note]:
@@ -95,17 +107,19 @@ def _deployment_notes(project: ProjectFolder, plan: Plan, request: PlanRequest) 
             limit = IN_FLIGHT_PER_REPLICA * timing.batch_size
             advice = f" That suits `target_ongoing_requests={ongoing}` and `max_ongoing_requests={limit}`"
             advice += ", if `batch_wait_timeout_s` lets batches fill." if timing.batch_size > 1 else "."
-        yield Replicas(
+        yield Note(
+            "deployment_replicas",
             f"{needs}, each for {significant(replica.rate_per_s, 2)} queries/s.{advice} coe does not scale it, so the "
-            "saving is real only once its own settings do."
+            "saving is real only once its own settings do.",
         )
 
         if profile.origin == "measured" and MEASURED_BY_SERVICE not in profile.source:
             path = project.cache.path(measurement_file(name))
-            yield Replicas(
+            yield Note(
+                "deployment_timing",
                 f"A replica of {name} takes {significant(1000 * timing.latency_p50_s, 2)} ms for {timing.batch_size} "
                 f"items, estimated from {profile.source}. Other clients make it look slower, and the saving larger. To "
-                f"time it again, delete {path}."
+                f"time it again, delete {path}.",
             )
 
 

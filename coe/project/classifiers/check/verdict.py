@@ -33,12 +33,11 @@ from coe.project.classifiers.check.timing_notes import timing_notes
 from coe.project.classifiers.keys.clients import check_moderation, client_notes
 from coe.project.classifiers.keys.monitoring import audit_forecast, audits_of, monitoring_line
 from coe.project.classifiers.live.refutation import live_evidence
-from coe.project.classifiers.notes import Note, Remark
 from coe.project.classifiers.stages import hub_models
 from coe.project.classifiers.stages.long_texts import certified_length_notes, window_limit_notes
 from coe.project.classifiers.stages.not_certified import NotCertified
 from coe.project.classifiers.stages.pipeline import Stages
-from coe.project.classifiers.stages.stored_results import stored_advice
+from coe.project.classifiers.stages.stored_results import stored_advice, stored_notes
 from coe.project.folder import ProjectFolder
 from coe.project.kind import Load, WhatIf
 from coe.project.offers import offer_warnings
@@ -46,6 +45,7 @@ from coe.report.money import against_cheapest_single, against_single, dollars, m
 from coe.scheduler.request import PlanRequest
 from coe.scheduler.schedule import schedule
 from coe.types import Plan
+from coe.types.notes import Note, with_code
 
 
 def check_project(
@@ -99,7 +99,7 @@ def check_project(
         log_status="" if stages.students.log is None else stages.students.log.describe(),
         comparisons=hub_models.pipeline_comparisons(project, pool),
         notes=(
-            *filter(None, [live.warning]),
+            *([] if live.warning is None else [live.warning]),
             *_notes(project, stages, plan, request, has_audits=forecast is not None),
             *replanning_notes(project, stages, plan, request),
             *_bottleneck_notes(project, plan, request),
@@ -125,9 +125,7 @@ def check_project(
 def _bottleneck_notes(project: ProjectFolder, plan: Plan, request: PlanRequest) -> list[Note]:
     if plan.workload.payload is None:
         return []
-    return stored_advice(
-        project, "bottlenecks", list[str | Remark], request, lambda: list(bottleneck_notes(plan, request)), plan
-    )
+    return stored_notes(project, "bottlenecks", request, lambda: bottleneck_notes(plan, request), plan)
 
 
 def _notes(
@@ -137,13 +135,16 @@ def _notes(
     file = project.file
     unused = [model for model in file.placement if model not in plan.cascade.members]
     if unused:
-        yield f"The placement of {', '.join(unused)} has no effect: not in this cascade."
+        yield Note("placement_unused", f"The placement of {', '.join(unused)} has no effect: not in this cascade.")
 
-    yield from stages.requirements.load.warnings
+    yield from with_code("doubtful_load_trace", stages.requirements.load.warnings)
     yield from stages.inputs.notes()
     yield from stages.students.notes()
     if file.escalate_on == "disagreement" and file.trains_students and len(stages.students.pool.members) < 3:
-        yield "`escalate_on: disagreement` needs two cheap models. Add one, or remove the key to use confidence."
+        yield Note(
+            "too_few_voters",
+            "`escalate_on: disagreement` needs two cheap models. Add one, or remove the key to use confidence.",
+        )
 
     encoders = [model for model in plan.pool.members if model.runner == "encoder" or "student_head" in model.options]
     yield from stages.inputs.long_row_notes(encoders)
@@ -166,7 +167,7 @@ def _notes(
     if (scaling := file.service.scaling) is not None:
         yield from fleet_notes(plan, scaling)
         yield from standby_notes(plan, scaling, pinned=file.placement)
-        yield Remark(ceiling_line(plan, scaling))
+        yield Note("replica_ceiling", ceiling_line(plan, scaling))
         yield from ceiling_notes(plan, scaling)
         yield from cold_start_notes(plan, scaling, stages.timings.profiles(), has_audits=has_audits)
 

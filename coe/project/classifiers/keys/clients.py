@@ -9,13 +9,13 @@ import yaml
 from coe.data.labels import listed, spelled
 from coe.errors import InvalidInput, Problem, did_you_mean
 from coe.members.served_labels import flagging_labels, scored_labels
-from coe.project.classifiers.notes import Flags, Note, Remark
 from coe.project.classifiers.stages.inputs import Inputs
 from coe.project.file import ProjectFile
 from coe.project.folder import ProjectFolder, location
 from coe.project.moderation_proposal import propose_moderation
 from coe.types import Plan, Pool
 from coe.types.clients import OTHER, CategoriesByLabel, ClientSettings
+from coe.types.notes import Note
 
 
 def check_moderation(project: ProjectFolder, pool: Pool) -> None:
@@ -61,18 +61,18 @@ def client_notes(file: ProjectFile, plan: Plan) -> Iterator[Note]:
     pool = plan.pool
     flagging = flagging_labels(pool, file.moderation)
     if flagging:
-        yield Flags(_flags_line(flagging, pool))
+        yield Note("moderation_flags", _flags_line(flagging, pool))
 
     if file.moderation is None and not all(flagging.values()):
-        yield _missing_map_warning(flagging)
+        yield Note("moderation_unmapped", _missing_map_warning(flagging))
 
     may_degrade = len(plan.cascade.members) > 1 and "degraded" not in file.service.model_fields_set
     if may_degrade and (pool.is_text or pool.is_picture):
-        note = (
+        text = (
             "If a model is down, clients of Hugging Face's and OpenAI's APIs cannot see that an answer is a guess. To "
             "send them 503 instead, set `service: {degraded: reject}`."
         )
-        yield note if flagging else Remark(note)
+        yield Note("moderation_may_degrade" if flagging else "answers_may_degrade", text)
 
 
 def _flags_line(flagging: CategoriesByLabel, pool: Pool) -> str:

@@ -32,6 +32,7 @@ from coe.storage import files
 from coe.types import Plan
 from coe.types.base import significant
 from coe.types.billing import DAY_S
+from coe.types.notes import Note
 from coe.types.observations import Observations
 from coe.types.records import NodeSpan
 from coe.types.sums import HourSums
@@ -54,7 +55,7 @@ class _Recent(NamedTuple):
     peak_per_s: float
 
 
-def observe_service(project: ProjectFolder, stages: Stages) -> list[str]:
+def observe_service(project: ProjectFolder, stages: Stages) -> list[Note]:
     """Fetch the project's ledger, and store what its plans should take from it.
 
     Returns:
@@ -64,7 +65,8 @@ def observe_service(project: ProjectFolder, stages: Stages) -> list[str]:
     try:
         recent = list(_recent_traffic(project))
     except (CoeError, OSError):
-        return [*warnings, f"The ledger cannot be read, so the plan ignores its latest timings: {Command('report')}"]
+        text = f"The ledger cannot be read, so the plan ignores its latest timings: {Command('report')}"
+        return [*warnings, Note("ledger_unreadable", text)]
 
     stored = stored_observations(project.cache)
     if stored is None and (served := last_served(project.cache)) is not None and served.observations:
@@ -104,19 +106,20 @@ def _awaits_new_rows(project: ProjectFolder, stages: Stages, served: Plan) -> bo
     return is_certified_on(served.cascade.unmonitored, sample) and bool(live_evidence(project, served).refutation)
 
 
-def _load_warnings(stages: Stages, peak_per_s: float) -> Iterator[str]:
+def _load_warnings(stages: Stages, peak_per_s: float) -> Iterator[Note]:
     planned_per_s = stages.requirements.load.peak_per_s
     if peak_per_s > TOLERATED_LOAD * planned_per_s:
-        yield (
+        yield Note(
+            "load_above_plan",
             f"The service's busiest recent hour had {significant(peak_per_s)} queries/s, but the plan is for "
-            f"{significant(planned_per_s)}. To plan for the real load, write `load: ledger` in `promise`."
+            f"{significant(planned_per_s)}. To plan for the real load, write `load: ledger` in `promise`.",
         )
 
 
 # --- Reading ---
 
 
-def _fetch_ledger(project: ProjectFolder) -> Iterator[str]:
+def _fetch_ledger(project: ProjectFolder) -> Iterator[Note]:
     """Copy the ledger from the cluster and from the project's store. Yield a warning if one is out of reach."""
     is_on_this_machine = Path(remote_ledger(project)).expanduser().exists()
     may_be_deployed = project.cache.path(SERVED).exists() or is_on_this_machine or "RAY_ADDRESS" in os.environ
@@ -125,12 +128,17 @@ def _fetch_ledger(project: ProjectFolder) -> Iterator[str]:
         if may_be_deployed:
             collect(project, is_optional=True)
     except Exception as error:  # Ray has many errors of its own, and a check needs no cluster.
-        yield f"The cluster's latest records are out of reach, so the plan ignores them: {error}"
+        yield Note(
+            "cluster_unreachable", f"The cluster's latest records are out of reach, so the plan ignores them: {error}"
+        )
 
     try:
         fetch_from_store(project, project.cache.path(LEDGER), timeout_s=STORE_TIMEOUT_S)
     except (CoeError, OSError) as error:
-        yield f"The latest part of the ledger is out of reach, so the plan ignores it: {error}"
+        yield Note(
+            "ledger_store_unreachable",
+            f"The latest part of the ledger is out of reach, so the plan ignores it: {error}",
+        )
 
 
 def _recent_traffic(project: ProjectFolder) -> Iterator[_Recent]:

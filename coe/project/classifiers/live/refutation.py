@@ -15,13 +15,14 @@ from coe.report.sums.audits import Audited, audited_by_hour
 from coe.report.sums.ledger_totals import gather
 from coe.storage import files
 from coe.types import Certificate, Plan
+from coe.types.notes import Note
 
 
 class LiveEvidence(NamedTuple):
-    """The text that replaces a refuted certificate, and a warning about one that is in doubt. Either may be empty."""
+    """The text that replaces a refuted certificate, and a warning about one that is in doubt, if any."""
 
     refutation: str = ""
-    warning: str = ""
+    warning: Note | None = None
 
 
 def live_evidence(project: ProjectFolder, plan: Plan) -> LiveEvidence:
@@ -33,9 +34,8 @@ def live_evidence(project: ProjectFolder, plan: Plan) -> LiveEvidence:
     try:
         latest = _latest_verdict(project, certificate)
     except (CoeError, OSError):
-        return LiveEvidence(
-            warning=f"The ledger cannot be read, so its audits were not considered: {Command('report')}"
-        )
+        text = f"The ledger cannot be read, so its audits were not considered: {Command('report')}"
+        return LiveEvidence(warning=Note("ledger_unreadable", text))
 
     if latest is None:
         return LiveEvidence()
@@ -49,10 +49,11 @@ def live_evidence(project: ProjectFolder, plan: Plan) -> LiveEvidence:
     if audits.is_broken and is_as_strict and _claim_of(certificate) == _claim_of(served):
         return LiveEvidence(refutation=f"Live audits refute the certificate. {audits.says}. To recover: {steps}")
 
-    return LiveEvidence(
-        warning=f"The certificate rests on rows from before the service's drift alert, and may not hold for current "
+    text = (
+        f"The certificate rests on rows from before the service's drift alert, and may not hold for current "
         f"traffic. {audits.says}. To recover: {steps}"
     )
+    return LiveEvidence(warning=Note("certificate_predates_drift", text))
 
 
 def serves_cascade_without_alert(project: ProjectFolder) -> bool:

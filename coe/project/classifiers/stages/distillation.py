@@ -37,6 +37,7 @@ from coe.students.derived import Float16
 from coe.students.recipe import Recipe, Targets, TrainingSet
 from coe.students.training import GENERATION, load_or_train_students, stored_generations
 from coe.types import BEST, BoolArray, IntArray, Member, Pool, Probabilities
+from coe.types.notes import Note, with_code
 from coe.types.pool import STUDENTS
 from coe.types.tables import PredictionTable
 
@@ -178,17 +179,19 @@ class Distillation:
         outcome = dict(self._training_outcomes).get(recipe)
         return outcome if isinstance(outcome, str) else None
 
-    def notes(self) -> Iterator[str]:
+    def notes(self) -> Iterator[Note]:
         """Yield the warnings about students that were not trained, and about rows that the teacher did not answer."""
-        yield from (outcome for _, outcome in self._training_outcomes if isinstance(outcome, str))
+        failures = (outcome for _, outcome in self._training_outcomes if isinstance(outcome, str))
+        yield from with_code("student_not_trained", failures)
         if self.teacher is None:
             return
 
         unanswered = int((self.teacher_predictions.answers < 0).sum())
         if unanswered:
-            yield (
+            yield Note(
+                "unanswered_rows",
                 f"{self.teacher.name} returned no answer for {unanswered:,} rows. Any answer to these rows counts as "
-                "differing."
+                "differing.",
             )
         if self.log is not None:
             yield from self.log.notes()

@@ -33,6 +33,7 @@ from coe.project.folder import ProjectFolder, location
 from coe.storage import files
 from coe.storage.proposed_keys import DataKeys
 from coe.types import BEST, Member, Pool
+from coe.types.notes import Note, with_code
 from coe.types.pool import CHAT_RUNNERS, Column
 from coe.types.tables import PredictionTable
 from coe.types.token_limits import TokenLimit
@@ -193,34 +194,35 @@ class Inputs:
             table = replace(table, blocks=self.rows.blocks[positions_of(table.items, self.rows)])
         return table
 
-    def notes(self) -> list[str]:
+    def notes(self) -> list[Note]:
         """Return the warnings about the data, and about the options that were inferred."""
+        return [*self._data_notes(), *self.long_row_notes(self.pool.members), *self.input_option_notes()]
+
+    def _data_notes(self) -> Iterator[Note]:
         project = self._project
         summary = self.rows.found
-        repeated_ids = () if summary is None else summary.repeated_ids
-        notes = [
-            str(with_project_values(column.warning(data_settings(project).file), project)) for column in repeated_ids
-        ]
+        for column in () if summary is None else summary.repeated_ids:
+            yield Note("repeated_ids", str(with_project_values(column.warning(data_settings(project).file), project)))
         if summary is not None and summary.sorted_by:
-            notes.append(_time_order_warning(project, summary.sorted_by))
+            yield Note("sorted_by_time", _time_order_warning(project, summary.sorted_by))
 
         for member in self.pool.members:
             if member.score and is_scale_open(
                 member_from(member.name, project.file.models[member.name], project.folder)
             ):
-                notes.append(score_scale_note(member, project.folder))
+                yield from with_code("assumed_score_scale", [score_scale_note(member, project.folder)])
         if self.pool.labels:
-            notes += multi_label.label_notes(project, self.pool, self._file_rows)
+            yield from multi_label.label_notes(project, self.pool, self._file_rows)
         if project.file.is_label_free and project.file.prevalence and (self.rows.y >= 0).any():
-            notes.append(
+            yield Note(
+                "prevalence_without_labels",
                 "With `differs`, `prevalence` weights rows by the reference model's answers, and not by their labels. "
-                "If you oversampled rows by label, the certificate may not hold: use `accuracy` instead."
+                "If you oversampled rows by label, the certificate may not hold: use `accuracy` instead.",
             )
-        notes += rounding_notes(data_settings(project), self.pool, self.rows.x)
-        notes += self.long_row_notes(self.pool.members)
-        return [note for note in notes if note] + self.input_option_notes()
 
-    def long_row_notes(self, members: Sequence[Member]) -> Iterator[str]:
+        yield from with_code("rounded_integers", rounding_notes(data_settings(project), self.pool, self.rows.x))
+
+    def long_row_notes(self, members: Sequence[Member]) -> Iterator[Note]:
         """Yield the notes on the rows that exceed these models' token limits."""
         return long_texts.long_row_notes(self._project, self.pool, members, self.rows.x, self.rows_fingerprint)
 
@@ -228,9 +230,9 @@ class Inputs:
         """Return the tokens that a transformer reads at once, or None if the items are no texts."""
         return long_texts.max_length(self._project, self.pool, member, self.rows.x, self.rows_fingerprint)
 
-    def input_option_notes(self) -> list[str]:
+    def input_option_notes(self) -> list[Note]:
         """Return the notes about input options that were inferred, or that remain a guess."""
-        return [inferred.note for inferred in self._input_options.values() if inferred.note]
+        return list(with_code("assumed_input_option", (inferred.note for inferred in self._input_options.values())))
 
     def _with_score_scale(self, member: Member, pool: Pool) -> Member:
         """Fill in the key `score` of a model with one output. The result is cached, since loading it may be slow."""

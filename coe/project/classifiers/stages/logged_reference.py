@@ -28,6 +28,7 @@ from coe.project.classifiers.stages.prompted_models import check_replies
 from coe.project.folder import ProjectFolder, location
 from coe.storage.versioned import read_fields, write_fields
 from coe.types import IntArray, Member, Pool, Probabilities, Tokens
+from coe.types.notes import Note
 from coe.types.pool import SERVER_RUNNER
 from coe.types.tables import PredictionTable
 
@@ -128,17 +129,21 @@ class LoggedReference:
             f"{next_step}"
         )
 
-    def notes(self) -> Iterator[str]:
+    def notes(self) -> Iterator[Note]:
         """Yield the warnings about replies without a class, and about classes that the log never has."""
         name = self._member.name
         if self._member.logged == "answers" and (unread := self._cells.describe_unread(self._answers < 0)):
-            yield f"These logged replies of {name} state no class: {unread}. If they do, {self._cells.how_to_read}."
+            yield Note(
+                "unreadable_logged_replies",
+                f"These logged replies of {name} state no class: {unread}. If they do, {self._cells.how_to_read}.",
+            )
 
         counts = np.bincount(self._answers[self._answers >= 0], minlength=len(self.pool.classes))
         if absent := [self.pool.classes[index] for index in np.flatnonzero(counts == 0)]:
-            yield (
+            yield Note(
+                "classes_missing_from_log",
                 f"The log of {name} never has these classes: {listed(absent)}. Students cannot learn them, and the "
-                "certificate says nothing about them. Check their spelling, or add rows that have them."
+                "certificate says nothing about them. Check their spelling, or add rows that have them.",
             )
 
     def replies(self) -> list[str]:

@@ -28,6 +28,7 @@ from coe.project.folder import ProjectFolder, location
 from coe.router.certified_length import certified_length, covered_length, skips_early_tiers
 from coe.storage import files
 from coe.types import IntArray, Member, Plan, Pool
+from coe.types.notes import Note, NoteCode
 from coe.types.pool import STUDENTS
 from coe.types.token_limits import TokenLimit
 from coe.types.workloads import Payload
@@ -142,9 +143,10 @@ def without_long_rows(project: ProjectFolder, rows: DataSet, limits: Sequence[To
     if rows.found is None:
         return accepted
 
-    note = (
+    note = Note(
+        "long_texts_rejected",
         f"{len(too_long):,} of {len(rows):,} rows exceed {' or '.join(exceeded)}. The service rejects such texts, so "
-        "the certificate and the plan leave them out."
+        "the certificate and the plan leave them out.",
     )
     splits = {name: int((accepted.splits == name).sum()) for name in rows.found.splits}
     return replace(accepted, found=replace(rows.found, splits=splits, notes=(*rows.found.notes, note)))
@@ -171,7 +173,7 @@ def long_row_notes(
     rows: NDArray[Any],
     rows_fingerprint: str,
     rows_name: str = "rows",
-) -> Iterator[str]:
+) -> Iterator[Note]:
     """Yield a note for each model that truncates some rows, or scores them in windows.
 
     Args:
@@ -189,23 +191,25 @@ def long_row_notes(
         count, limit = _cached_count(project, pool, member, rows, rows_fingerprint)
         if count:
             finding = f"{count:,} of {len(rows):,} {rows_name} exceed the {limit:,} tokens that {member.name} reads"
-            yield finding + _consequence(project, member)
+            code: NoteCode = "long_texts_in_windows" if _choice_of(member) == "windows" else "long_texts_truncated"
+            yield Note(code, finding + _consequence(project, member))
 
 
-def window_limit_notes(plan: Plan) -> Iterator[str]:
+def window_limit_notes(plan: Plan) -> Iterator[Note]:
     """Yield a note on the longest text that the service scores in windows."""
     for stated, served in zip(plan.pool.token_limits, served_token_limits(plan), strict=True):
         note = f"The service rejects texts above {served.max_tokens:,} tokens"
         if served.max_tokens < stated.max_tokens:
-            yield (
+            yield Note(
+                "text_length_limit",
                 f"{note}, because their windows may not finish in time. A higher `promise.p99` or faster machines "
-                f"allow up to {stated.max_tokens:,}."
+                f"allow up to {stated.max_tokens:,}.",
             )
         elif served.window_tokens:
-            yield f"{note}, which need more than {MAX_WINDOWS} windows."
+            yield Note("text_length_limit", f"{note}, which need more than {MAX_WINDOWS} windows.")
 
 
-def certified_length_notes(plan: Plan, items: NDArray[Any]) -> Iterator[str]:
+def certified_length_notes(plan: Plan, items: NDArray[Any]) -> Iterator[Note]:
     """Yield a note on the length that the certificate covers, and on what the service does with longer texts."""
     length = certified_length(plan)
     if length is None:
@@ -219,7 +223,9 @@ def certified_length_notes(plan: Plan, items: NDArray[Any]) -> Iterator[str]:
         effect = "Longer ones get uncertified answers, because no later tier has windows."
         if plan.workload.reference not in plan.cascade.members:
             effect += f" To send them to {plan.workload.reference}, add `monitoring: audits`."
-    yield f"{_coverage(plan, length)} {effect} If you expect many, add such texts to the data."
+    yield Note(
+        "certified_length", f"{_coverage(plan, length)} {effect} If you expect many, add such texts to the data."
+    )
 
 
 def uncertified_row_notes(plan: Plan, items: NDArray[Any]) -> Iterator[str]:

@@ -30,6 +30,7 @@ from coe.types.label_sets import (
     set_classes,
     set_name,
 )
+from coe.types.notes import Note
 from coe.types.pool import LabelOutputs
 from coe.types.tables import PredictionTable
 
@@ -196,28 +197,35 @@ def assumed_order(project: ProjectFolder, pool: Pool) -> tuple[str, ...]:
     return next((output.names for output in outputs if output is not None), ())
 
 
-def label_notes(project: ProjectFolder, pool: Pool, file_rows: DataSet) -> Iterator[str]:
+def label_notes(project: ProjectFolder, pool: Pool, file_rows: DataSet) -> Iterator[Note]:
     """Yield notes on `assumed_order`, and on labels of the data that are ignored because no model has them."""
     labels = assumed_order(project, pool)
     if len(labels) > 1:
         models = ", ".join(member.name for member in _unnamed_members(project, pool))
         remedy = "To confirm or change it, set `data.classes`."
-        yield f"The outputs of {models} are taken as {listed(labels)}, in this order. {remedy}"
+        yield Note(
+            "assumed_label_order", f"The outputs of {models} are taken as {listed(labels)}, in this order. {remedy}"
+        )
 
     if needs_checksums(len(pool.labels)) and pool.classes[-1] == OTHER_SET:
-        yield (
+        yield Note(
+            "label_sets_escalate",
             "Every answer with two or more labels escalates, as in the release that certified this project. To certify "
-            f"it again without that rule, delete .coe/{PREDICTIONS_FILE}."
+            f"it again without that rule, delete .coe/{PREDICTIONS_FILE}.",
         )
     elif needs_checksums(len(pool.labels)) and (ratio := len(pool.classes) // len(checksum_classes(pool.labels))) > 1:
-        yield (
+        yield Note(
+            "label_sets_not_compact",
             f"Each set of labels in the data has a class index, so predictions take {ratio} times the memory. Unless "
-            "clients read that index, add `compact_sets: true`."
+            "clients read that index, add `compact_sets: true`.",
         )
 
     outputs = _reference_outputs(project, pool)
     if unknown := [name for name in _model_spellings(file_rows, outputs).values() if name not in outputs]:
-        yield f"The data's labels {listed(unknown)} are ignored, because the models have {listed(outputs)}."
+        yield Note(
+            "ignored_labels",
+            f"The data's labels {listed(unknown)} are ignored, because the models have {listed(outputs)}.",
+        )
 
 
 def _reference_outputs(project: ProjectFolder, pool: Pool) -> tuple[str, ...]:

@@ -21,11 +21,11 @@ from coe.errors import InvalidInput, Problem, similar_names
 from coe.members.devices import local_hardware
 from coe.profiling.estimate import is_cpu_only, profiles_on
 from coe.project.classifiers.keys.timings_key import imported_profiles, stated_timings, timing_keys
-from coe.project.classifiers.notes import Note, Remark
 from coe.project.classifiers.stages.pricing import Hardware
 from coe.project.file import CORE, FILE
 from coe.project.folder import ProjectFolder, location
 from coe.types import BatchTiming, Pool, Profile
+from coe.types.notes import Note
 from coe.types.pool import SERVER_RUNNER
 from coe.types.variants import is_variant_of
 
@@ -123,7 +123,10 @@ class NodeProfiles:
         for model, key in sorted(keys):
             gpu = self.hardware.resolve(key) or key
             if self._is_cpu_only_on_gpu(model, gpu):
-                yield f"timings: the entry for {model} on {gpu} is ignored, because the model runs on CPUs only."
+                yield Note(
+                    "timing_for_cpu_model",
+                    f"timings: the entry for {model} on {gpu} is ignored, because the model runs on CPUs only.",
+                )
 
         named = {key for _, key in keys if key != CORE}
         unmatched = sorted(key for key in named if self.hardware.resolve(key) is None)
@@ -134,13 +137,13 @@ class NodeProfiles:
         for key in unmatched:
             note = f"timings: the entries for {key} are not used, because `machines` has no {key}."
             if accelerators.is_listed(key) and len(unmatched) < len(named):  # a spare timing, and no misspelling
-                yield Remark(note)
+                yield Note("spare_timing", note)
                 continue
 
             similar = similar_names(key, [CORE, *offered])
-            yield f"{note} Did you mean {similar[0]}?" if similar else note
+            yield Note("timing_for_unknown_device", f"{note} Did you mean {similar[0]}?" if similar else note)
 
-    def variant_notes(self, models: Collection[str]) -> Iterator[str]:
+    def variant_notes(self, models: Collection[str]) -> Iterator[Note]:
         """Yield a note for each imported GPU timing of these models whose precision or engine differs or is unknown."""
         for profile in imported_profiles(self.project):
             times = self.cpu_times.get(profile.member)
@@ -150,14 +153,16 @@ class NodeProfiles:
             entries = f"timings: the entries for {profile.member} on {profile.accelerator}"
             if not self._for_matching_variants(profile):
                 variant = " with ".join(filter(None, (profile.precision, profile.engine)))
-                yield (
+                yield Note(
+                    "timing_of_other_variant",
                     f"{entries} were measured in {variant}, but the model runs in {times.variant}, so they are not "
-                    "used."
+                    "used.",
                 )
             elif profile.precision is None and times.uses_gpu:
-                yield (
+                yield Note(
+                    "timing_without_precision",
                     f"{entries} do not state their precision, and the model runs in {times.variant}. Import them with "
-                    "--precision."
+                    "--precision.",
                 )
 
     # --- Measured profiles --------------------------------------------------------------------------------------------

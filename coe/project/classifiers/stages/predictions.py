@@ -43,6 +43,7 @@ from coe.project.classifiers.stages.self_contained import is_self_contained, pac
 from coe.project.folder import ProjectFolder, announce, location
 from coe.storage import files
 from coe.types import Member, Pool
+from coe.types.notes import Note, dump_notes, load_notes, with_code
 from coe.types.strata import Strata
 from coe.types.tables import PredictionTable
 from coe.utils.release import release_id
@@ -67,7 +68,7 @@ class Predictions:
         self._nondeterministic: list[str] = []
         # The last results of two steps that every later stage repeats, each with the input that it belongs to.
         self._last_completed: tuple[PredictionTable, PredictionTable] | None = None
-        self._last_comparison: tuple[dict[str, str], list[str]] | None = None
+        self._last_comparison: tuple[dict[str, str], list[Note]] | None = None
 
     def table(self) -> PredictionTable:
         """Return every model's predictions for every row. Only new or changed models are run.
@@ -112,7 +113,7 @@ class Predictions:
         self._verify_cache()
         return self._read_revisions().get(model, "")
 
-    def notes(self) -> Iterator[str]:
+    def notes(self) -> Iterator[Note]:
         """Yield the warnings about the models' outputs."""
         table = self.table()
         file = self._project.file
@@ -121,32 +122,35 @@ class Predictions:
         first_rows = data.x[:INSPECTED_ROWS]
 
         yield from self._compare_with_libraries()
-        yield from hub_models.pipeline_warnings(self._project, pool)
+        yield from with_code("differs_from_pipeline", hub_models.pipeline_warnings(self._project, pool))
         yield from prompted_models.reply_warnings(self._project, pool, data.x)
-        yield from prompted_models.quantization_warnings(self._project, pool)
-        yield from self._one_class_warning(table)
+        yield from with_code("quantized_checkpoint", prompted_models.quantization_warnings(self._project, pool))
+        yield from with_code("one_class_answers", self._one_class_warning(table))
 
         for member in pool.members:
             if is_mlflow_uri(member.description):
-                yield f"{member.name}: {member.description}."
+                yield Note("mlflow_version", f"{member.name}: {member.description}.")
 
         if not file.is_label_free:
             limits_recall = file.promise is not None and bool(file.promise.each_class)
             own_models = table.only(list(file.models))
-            yield from no_better_than_majority(own_models, pool, _has_zeros(data, first_rows), limits_recall)
+            warnings = no_better_than_majority(own_models, pool, _has_zeros(data, first_rows), limits_recall)
+            yield from with_code("no_better_than_majority", warnings)
 
         for name in self._nondeterministic:
-            yield (
+            yield Note(
+                "nondeterministic_model",
                 f"{name} is nondeterministic. Its figures are based on one cached run, and a small change to the "
-                "model may go unnoticed. Turn off dropout and sampling, or fix the seed."
+                "model may go unnoticed. Turn off dropout and sampling, or fix the seed.",
             )
 
         from_hub = [member.name for member in pool.members if member.runner == hub_models.RUNNER]
         if from_hub and data.is_picture and any(map(has_16_bits, first_rows[:, 0])):
-            yield (
+            yield Note(
+                "images_clipped",
                 f"The images are 16-bit, and for {', '.join(from_hub)} every value above 255 is clipped to white, as "
                 "in transformers pipelines. If you rescaled them for training, save them rescaled, or wrap the model "
-                "in a function."
+                "in a function.",
             )
 
     def _one_class_warning(self, table: PredictionTable) -> Iterator[str]:
@@ -371,7 +375,7 @@ class Predictions:
 
     # --- Comparing with the models' libraries -------------------------------------------------------------------------
 
-    def _compare_with_libraries(self) -> list[str]:
+    def _compare_with_libraries(self) -> list[Note]:
         """Compare each new or changed model with its library's own `predict`, and return all models' warnings."""
         fingerprints = self._model_fingerprints()
         if self._last_comparison is not None and self._last_comparison[0] == fingerprints:
@@ -383,12 +387,12 @@ class Predictions:
         data_path = project.folder / data_settings(project).file
         read_sample = functools.cache(partial(library_answers.file_sample, data_path, data))
 
-        def compare(member: Member) -> list[str]:
+        def compare(member: Member) -> list[Note]:
             name, inputs = self._test_record("library", member)
             if project.cache.is_fresh(name, inputs):
-                return list(project.cache.read_json(name))
+                return load_notes(project.cache.read_json(name))
             warnings = library_answers.compare(member, pool, project.folder, read_sample())
-            project.cache.try_store_text(name, inputs, json.dumps(warnings))
+            project.cache.try_store_text(name, inputs, json.dumps(dump_notes(warnings)))
             return warnings
 
         comparisons = [

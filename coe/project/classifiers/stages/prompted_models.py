@@ -19,6 +19,7 @@ from coe.members.hub.source import Source
 from coe.project.cache import digest
 from coe.project.folder import ProjectFolder
 from coe.types import Member, Pool
+from coe.types.notes import Note, dump_notes, load_notes, with_code
 
 SCORED_ROWS = 64
 """The rows among which those for generation are chosen."""
@@ -35,7 +36,7 @@ def check_replies(project: ProjectFolder, pool: Pool, data: DataSet) -> None:
     gathered(*(partial(_warnings, project, pool, member, data.x) for member in pool.members if member.is_prompted))
 
 
-def reply_warnings(project: ProjectFolder, pool: Pool, x: Batch) -> list[str]:
+def reply_warnings(project: ProjectFolder, pool: Pool, x: Batch) -> list[Note]:
     """Return the warnings of `check_replies`. A model with a log is not run, so only its prompt is examined."""
     results = gathered(
         *(
@@ -61,24 +62,24 @@ def _record(kind: str, project: ProjectFolder, pool: Pool, member: Member) -> tu
     return f"{kind}/{digest(member.name)[:16]}.json", inputs
 
 
-def _prompt_warnings(project: ProjectFolder, pool: Pool, member: Member) -> list[str]:
+def _prompt_warnings(project: ProjectFolder, pool: Pool, member: Member) -> list[Note]:
     name, inputs = _record("prompts", project, pool, member)
     if project.cache.is_fresh(name, inputs):
-        return list(project.cache.read_json(name))
+        return load_notes(project.cache.read_json(name))
 
     warnings = []
     with closing(make_runner(member, pool, project.folder)) as runner, suppress(CoeError):  # timing it reports these
         runner.inner.load_without_weights()
-        warnings = runner.inner.notes()
+        warnings = list(with_code("costly_prompt", runner.inner.notes()))
 
-    project.cache.try_store_text(name, inputs, json.dumps(warnings))
+    project.cache.try_store_text(name, inputs, json.dumps(dump_notes(warnings)))
     return warnings
 
 
-def _warnings(project: ProjectFolder, pool: Pool, member: Member, x: Batch) -> list[str]:
+def _warnings(project: ProjectFolder, pool: Pool, member: Member, x: Batch) -> list[Note]:
     name, inputs = _record("replies", project, pool, member)
     if project.cache.is_fresh(name, inputs):
-        return list(project.cache.read_json(name))
+        return load_notes(project.cache.read_json(name))
 
     # The choice depends on the texts alone, not on their order.
     rows = np.unique(content_hashes(x), return_index=True)[1][:SCORED_ROWS]
@@ -87,8 +88,9 @@ def _warnings(project: ProjectFolder, pool: Pool, member: Member, x: Batch) -> l
     project.progress(step, 0, 1)
     with using_all_cores(), closing(make_runner(member, pool, project.folder)) as runner:
         runner.load()
-        warnings = [*runner.inner.check_replies(runner.inputs(x[rows])), *runner.inner.notes()]
+        warnings = list(with_code("unconfirmed_replies", runner.inner.check_replies(runner.inputs(x[rows]))))
+        warnings += with_code("costly_prompt", runner.inner.notes())
     project.progress(step, 1, 1)
 
-    project.cache.try_store_text(name, inputs, json.dumps(warnings))
+    project.cache.try_store_text(name, inputs, json.dumps(dump_notes(warnings)))
     return warnings

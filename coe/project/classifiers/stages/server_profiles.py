@@ -29,7 +29,6 @@ from coe.profiling.estimate import LOAD_GIB_PER_S, profiles_on
 from coe.profiling.local_server import time_server
 from coe.project.cache import digest
 from coe.project.classifiers.keys.timings_key import imported_profiles, names_server_speeds, stated_timings
-from coe.project.classifiers.notes import Note, Remark
 from coe.project.classifiers.stages.distillation import Distillation
 from coe.project.classifiers.stages.inputs import promise_settings
 from coe.project.classifiers.stages.predictions import Predictions
@@ -46,6 +45,7 @@ from coe.servers.planning.queueing import Lengths
 from coe.servers.planning.speed import ERROR_FACTORS
 from coe.storage import files
 from coe.types import BatchTiming, IntArray, Member, Profile
+from coe.types.notes import Note
 from coe.types.pool import SERVER_RUNNER
 from coe.types.servers import ServedModel, TimedServer
 
@@ -123,9 +123,10 @@ class ServerProfiles:
         if estimated := [profile for profile in on_gpus if profile.origin == "estimated"]:
             slowest, fastest = ERROR_FACTORS
             measure = Command("plan", "--measure", HERE if is_here(self.project.file.machines) else "auto")
-            yield Remark(
+            yield Note(
+                "server_speed_estimated",
                 f"The speed of {self.member.name} is estimated from {estimated[0].source}. Real times may be "
-                f"{fastest:g} to {slowest:g} times as long. To measure them, run: {measure}"
+                f"{fastest:g} to {slowest:g} times as long. To measure them, run: {measure}",
             )
 
     @property

@@ -22,6 +22,7 @@ from coe.project.folder import ProjectFolder, showing
 from coe.scheduler.request import PlanRequest
 from coe.storage import files
 from coe.types import Cascade, FrozenModel, Scaling
+from coe.types.notes import Note, dump_notes, load_notes
 
 RESULTS = "results"
 
@@ -63,6 +64,14 @@ def stored_advice(
     if not _can_store(request):
         return shown()
     return stored_result(project.cache, name, kind, (_values_of(request), inputs), shown)
+
+
+def stored_notes(
+    project: ProjectFolder, name: str, request: PlanRequest, compute: Callable[[], Iterable[Note]], *inputs: object
+) -> list[Note]:
+    """Return `stored_advice` for a function that finds notes."""
+    stored = stored_advice(project, name, list[dict[str, Any]], request, lambda: dump_notes(compute()), *inputs)
+    return load_notes(stored)
 
 
 def unless_known_infeasible(cache: ProjectCache, name: str, request: PlanRequest, compute: Callable[[], T]) -> T:

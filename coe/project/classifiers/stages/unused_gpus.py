@@ -16,8 +16,8 @@ from coe.errors import Command
 from coe.members.devices import local_hardware
 from coe.planner.packing import planned_gpus
 from coe.profiling.estimate import ON_GPU
-from coe.project.classifiers.notes import UnusedGpu
 from coe.types import Member, Offer, Plan, Profiles
+from coe.types.notes import Note
 from coe.types.variants import Variant
 
 
@@ -41,7 +41,7 @@ def how_to_time(member: str, gpu: str, *, is_here: bool) -> str:
     return f"run {command}, or give it as in `timings: {{{member}: {{{gpu}: {{1: 8 ms, 32: 60 ms}}}}}}`"
 
 
-def hidden_gpus() -> Iterator[UnusedGpu]:
+def hidden_gpus() -> Iterator[Note]:
     """Name the GPUs of this machine that ``CUDA_VISIBLE_DEVICES`` hides."""
     if (allowed := os.environ.get("CUDA_VISIBLE_DEVICES")) is None:
         return
@@ -70,12 +70,12 @@ class UnusedGpus:
     is_here: bool
     is_pinned: bool
 
-    def without_offer(self, local_gpus: Sequence[GpuGroup]) -> Iterator[UnusedGpu]:
+    def without_offer(self, local_gpus: Sequence[GpuGroup]) -> Iterator[Note]:
         """Name GPUs of this machine that the planner was not offered, because no model has a timing on them."""
         for gpus in local_gpus:
             yield _note(gpus.count, gpus.accelerator, HERE, self._why_no_timing(gpus.accelerator, self.gpu_capable))
 
-    def of_offers(self, offers: Sequence[Offer]) -> Iterator[UnusedGpu]:
+    def of_offers(self, offers: Sequence[Offer]) -> Iterator[Note]:
         """Name the GPUs of the user's own machines that run no model, and rentable ones whose speed is unknown.
 
         Other instance types are alternatives to each other, and `coe plan` explains the choice among them.
@@ -125,7 +125,7 @@ class UnusedGpus:
         return f"no model has a timing on it, and your own code is assumed to run on CPUs. If it uses GPUs, {remedy}"
 
 
-def _note(count: int, gpu: str, machine: str, reason: str) -> UnusedGpu:
+def _note(count: int, gpu: str, machine: str, reason: str) -> Note:
     place = "this machine" if machine == HERE else machine
     gpus = f"{count} x {gpu}"
-    return UnusedGpu(f"Unused GPU: {gpus} of {place}: {reason}.", gpus, place)
+    return Note("unused_gpu", f"Unused GPU: {gpus} of {place}: {reason}.", gpus=gpus, machine=place)
