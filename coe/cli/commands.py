@@ -24,6 +24,7 @@ from coe.storage import files
 from coe.types.billing import REPORT_SETTINGS
 
 AsJson = Annotated[bool, typer.Option("--json", help="Print JSON.")]
+Details = Annotated[bool, typer.Option("--details", help="Print everything, instead of one screen.")]
 
 
 def init(
@@ -251,12 +252,14 @@ def report(
     differing: Annotated[
         bool, typer.Option("--differing", help="Print the audited queries that differ as CSV, to label them.")
     ] = False,
+    details: Details = False,
 ) -> None:
     """Report the service's cost since its plan was deployed, compared with the baseline.
 
     \b
     Example:
       coe report
+      coe report --details
       coe report --html report.html
       coe report --month 2026-12 --cloud-export cur/ --html december.html
       coe report --month 2026-12 --focus
@@ -276,7 +279,7 @@ def report(
     if benched:  # compares with the models' answers, and makes them again where the models have changed
         ask_first(folder)
     with _opened_for_report(folder) as kind:
-        options = ReportOptions(html, as_json, benched, every, labels, differing)
+        options = ReportOptions(html, as_json, benched, every, labels, differing, details)
         output = job_report(kind.project, as_json) if jobs else kind.report(options)
     _print(output)
 
@@ -357,12 +360,14 @@ def plan(
             help="Plan one cluster per region. Omit the load percentages to find the cheapest split.",
         ),
     ] = None,
+    details: Details = False,
 ) -> None:
-    """Show which model runs on which instance type, why, and the itemized cost.
+    """Show which model runs on which instance type, and what that costs.
 
     \b
     Example:
       coe plan
+      coe plan --details
       coe plan --what-if load=400/s aws/g4dn.xlarge=0.10
       coe plan --against main-plan.yaml --at-most 10%
       coe plan --yaml
@@ -384,8 +389,9 @@ def plan(
     if regions is not None:
         refuse_together(regions=True, what_if=changes, against=against, measure=measure, svg=svg, yaml=as_yaml)
     ask_first(folder)
+    options = PlanOptions(changes, against, allowed, write, measure, svg, regions, as_json, as_yaml, details)
     with _opened(folder) as kind:
-        output = kind.plan(PlanOptions(changes, against, allowed, write, measure, svg, regions, as_json, as_yaml), say)
+        output = kind.plan(options, say)
     _print(output)
 
 

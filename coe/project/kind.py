@@ -66,6 +66,8 @@ class PlanOptions:
     regions: str | None = None
     as_json: bool = False
     as_yaml: bool = False
+    has_details: bool = False
+    """Explain the plan in full, instead of on one screen."""
 
 
 @dataclass(frozen=True)
@@ -104,6 +106,8 @@ class ReportOptions:
     """A table of query IDs and their true labels."""
     lists_differing: bool = False
     """List the audited queries that the last tier answered differently."""
+    has_details: bool = False
+    """Print all sections, instead of one screen."""
 
 
 class ProjectKind(ABC):

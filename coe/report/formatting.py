@@ -18,6 +18,11 @@ def usd(value: float | None) -> str:
     return _usd(value, _decimals([value])) if value is not None else UNKNOWN
 
 
+def per_million_column(values_per_1k: Sequence[float | None]) -> list[str]:
+    """Convert dollars per 1,000 queries, in which reports store them, to a column of dollars per million."""
+    return usd_column([None if value is None else 1000 * value for value in values_per_1k])
+
+
 def usd_column(values: Sequence[float | None]) -> list[str]:
     """Dollars of one column, all with the same number of decimals, so that a reader can add them up."""
     decimals = _decimals(values)

@@ -15,11 +15,12 @@ from coe.report.findings.monitoring import (
     shadow_findings,
     shift_alert,
 )
-from coe.report.findings.notes import client_notes, cluster_notes, report_notes, router_notes
-from coe.report.findings.precision import precision_notes
+from coe.report.findings.notes import client_notes, cluster_notes, report_notes, report_warnings, router_notes
+from coe.report.findings.precision import BUCKETED, precision_notes
 from coe.report.findings.promises import check_promises, misses_slo
 from coe.report.findings.quality import Quality, claim_in_words, judge
 from coe.report.findings.replanning import replanning, speed_rows
+from coe.report.findings.served_summary import served_summary
 from coe.report.findings.transfer import describe_transfer, served_transfer
 from coe.report.money import side_by_side
 from coe.report.pricing.baseline import compare, speeds_in
@@ -181,6 +182,7 @@ def _assemble(
         plan_fingerprint=plan.fingerprint(),
         window=usage.window,
         verdict=(*sentences, *shadow_findings(plan, usage, quality.audits)),
+        summary=served_summary(plan, usage, bill, comparison, speeds, quality),
         served=served,
         # The bill
         costs=costs,
@@ -216,4 +218,5 @@ def _assemble(
         comparisons=tuple(planned_and_metered(plan, costs, quality, tiers, bill.calls)),
         notes=(*notes, *ledger_notes),
         ledger_notes=tuple(ledger_notes),
+        warnings=(*report_warnings(served_plan, usage, bill, served), *(n for n in ledger_notes if n != BUCKETED)),
     )

@@ -12,6 +12,7 @@ from pydantic import Field
 
 from coe.report.money import Monthly
 from coe.report.savings import SavingBreakdown
+from coe.report.summary import Summary
 from coe.report.sums.audits import Audited
 from coe.types import Claim, CostLine, Count, Day, Fraction, FrozenModel, Name, NotNegative, OpenFraction, Positive
 from coe.types.base import ExtendedModel, LossLimit
@@ -464,6 +465,8 @@ class Report(ExtendedModel):
         "replanning",
         "transfer",
         "shift",
+        "summary",
+        "warnings",
     )
     kind: Literal["report"] = "report"
     version: Literal[1] = 1
@@ -535,6 +538,11 @@ class Report(ExtendedModel):
 
     shift: ShiftStatus | None = None
     """The latest state of the shift alert; None if the service has none. It affects no entry of `promises`."""
+
+    summary: Summary | None = None
+    """The key figures; None in reports from release 0.8.0 or earlier."""
+    warnings: tuple[str, ...] = ()
+    """Those of the `notes` that concern faults or gaps, which even the shortest view shows."""
 
     measure: str = "accuracy"
     """`agreement` where the reference's answers stand in for labels: then that is what every accuracy here is."""

@@ -35,10 +35,10 @@ class Verdict:
         outcome = "meets" if self.kept else "MISSES"
         worst = "too many queries get no answer" if math.isinf(self.worst_s) else f"{self.worst_s:.3g} s at worst"
         exceeds_share = self.kept and round(self.busiest, 2) > 1
-        measure = "of its share (on a GPU, it can borrow idle time)" if exceeds_share else "utilization"
+        measure = "of its share (on a GPU, it can borrow idle time)" if exceeds_share else "of the time"
         return (
             f"in simulation, the plan {outcome} its latency SLO of {self.promised_s:g} s: {worst}, "
-            f"with the busiest deployment at {self.busiest:.0%} {measure}"
+            f"with one deployment busy for {self.busiest:.0%} {measure}"
         )
 
 

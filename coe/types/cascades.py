@@ -72,6 +72,31 @@ class Tier(FrozenModel):
         return "pool" if self.rule.startswith("pool:") else self.rule
 
     @property
+    def condition(self) -> str:
+        """When the tier's answer is accepted, such as ``if all agree``."""
+        if self.always_answers:
+            return "always"
+        if self.carry:
+            return "if all models so far are jointly confident"
+        if len(self.members) == 1:
+            return "if it is confident"
+        if self.quorum is None:
+            # A score such as the mean probability can pass the threshold although one model disagrees.
+            return "if they are confident"
+
+        agreement = "if all agree" if self.quorum >= len(self.members) else f"if {self.quorum} agree"
+        return agreement if self.threshold is None else f"{agreement} and are confident"
+
+    @property
+    def condition_with_threshold(self) -> str:
+        """`condition` with the score that counts as confident."""
+        if self.threshold is None:
+            return f"if {self.quorum} of all models so far agree" if self.carry and self.quorum else self.condition
+
+        score = "score" if self.rule == "both" else self.rule_in_words
+        return f"{self.condition} ({score} at least {self.threshold:.4g})"
+
+    @property
     def bar(self) -> float:
         """The minimum score needed to answer, or -inf if the tier always answers."""
         if self.threshold is not None:

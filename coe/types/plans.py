@@ -8,12 +8,14 @@ from typing import Any
 from coe.types.base import (
     significant,
 )
-from coe.types.cascades import Tier
 from coe.types.hardware import Profiles, provenance
 from coe.types.load_limits import load_limits, needs_load_balancer, proxy_per_s
 from coe.types.plan_parts import CostLine, Placement, PlanFields
+from coe.types.provenance import describe_timing_origin
 from coe.types.quotas import family_limits
 from coe.utils.frames import to_frame
+
+_BUSY_TIME = "  Small batches take more time per query, so busy time can exceed utilization, which assumes full ones."
 
 
 class Plan(PlanFields):
@@ -79,7 +81,7 @@ class Plan(PlanFields):
             today: If given (YYYY-MM-DD), prices are shown with their age.
 
         Returns:
-            The text that `coe plan` prints below its first line.
+            The text with which `coe plan --details` ends.
         """
         sections = [
             _headline(self),
@@ -87,7 +89,7 @@ class Plan(PlanFields):
             *_fallbacks(self),
             *_outages(self),
             "Allocation cost per hour (all nodes)\n" + _bill(self.allocation_lines),
-            "Usage cost per hour (busy time only)\n" + _bill(self.usage_lines) + "\n" + _idle(self),
+            "Usage cost per hour (busy time only)\n" + "\n".join([_bill(self.usage_lines), _idle(self), _BUSY_TIME]),
             *_mistakes(self),
             "Guarantees and SLOs\n" + "\n".join(_promise_lines(self)),
             "Scaling limits (computed)\n" + "\n".join(f"  {limit}" for limit in load_limits(self)[:3]),
@@ -96,9 +98,8 @@ class Plan(PlanFields):
             f"Prices: {provenance(self.offers, today)}",
         ]
         if self.profile_origins:
-            sections.append(
-                "Timings\n" + "\n".join(f"  {name}: {origin}" for name, origin in self.profile_origins.items())
-            )
+            lines = [f"  {name}: {describe_timing_origin(origin)}" for name, origin in self.profile_origins.items()]
+            sections.append("\n".join(["Timings", *lines]))
         if profiles is not None:
             origins = sorted({f"{p.origin} {p.date}" for p in profiles.profiles if p.member in self.cascade.members})
             sections.append(f"Profiles: {', '.join(origins)}")
@@ -136,6 +137,15 @@ class Plan(PlanFields):
         """
         return sum(hours * self.offer(node_type).charges_usd_per_hour for node_type, hours in node_hours.items())
 
+    def replica_size(self, placement: Placement) -> str:
+        """Describe what one replica owns, such as ``0.5 GPU`` or ``2 vCPUs``.
+
+        Args:
+            placement: One of `placements`.
+        """
+        unit = "GPU" if self.device(placement).accelerators_per_node else "vCPU"
+        return f"{placement.share:g} {unit}{'s' if placement.share > 1 else ''}"
+
     def __repr__(self) -> str:
         nodes = ", ".join(f"{node.count} x {node.node_type}" for node in self.nodes)
         return f"<Plan '{self.name}': {self.cascade.in_words}; {nodes}>"
@@ -163,20 +173,24 @@ def _hosted_line(placement: Placement) -> str:
 def _tier_lines(plan: Plan) -> list[str]:
     lines = []
     for number, tier in enumerate(plan.cascade.tiers):
-        lines.append(
-            f"  {number + 1}. {' + '.join(tier.members)}  {_gate(tier)}, reached by {plan.stats.reach[number]:.1%}"
-        )
-        lines += [
-            f"     {_hosted_line(p)}"
-            if p.api
-            else f"     {p.replicas} x {p.deployment} on {p.share:g} {plan.device(p).accelerator} each, "
-            + (f"with {p.memory_share:.0%} of its memory, " if p.memory_share else "")
-            + f"batch size <= {p.batch_size} (expected {p.expected_batch:.1f}), utilization {p.utilisation:.0%}"
-            + (", for the overflow" if p.is_overflow else "")
-            for p in plan.placements
-            if p.member in tier.members
-        ]
+        reach = f"reached by {plan.stats.reach[number]:.1%}"
+        lines.append(f"  {number + 1}. {' + '.join(tier.members)}: {reach}, answers {tier.condition_with_threshold}")
+
+        placements = [placement for placement in plan.placements if placement.member in tier.members]
+        lines += [f"     {_hosted_line(p) if p.api else _replica_line(plan, p)}" for p in placements]
     return lines
+
+
+def _replica_line(plan: Plan, placement: Placement) -> str:
+    parts = [f"{placement.replicas} x {placement.deployment} with {plan.replica_size(placement)} each"]
+    if placement.memory_share:
+        parts.append(f"and {placement.memory_share:.0%} of its memory")
+
+    parts.append(f"batches of {placement.expected_batch:.1f} on average and {placement.batch_size} at most")
+    parts.append(f"utilization {placement.utilisation:.0%}")
+    if placement.is_overflow:
+        parts.append("for the overflow")
+    return ", ".join(parts)
 
 
 def _fallbacks(plan: Plan) -> list[str]:
@@ -207,16 +221,14 @@ def _outages(plan: Plan) -> list[str]:
     for outage in plan.outages:
         rule = "not certified"
         if outage.cascade is not None:
-            rule = ", then ".join(f"{' + '.join(tier.members)} ({_gate(tier)})" for tier in outage.cascade.tiers)
+            *early, last = outage.cascade.tiers
+            steps = [f"{' + '.join(tier.members)} {tier.condition_with_threshold}" for tier in early]
+            rule = ", then ".join([*steps, " + ".join(last.members)])
         load = "" if outage.bottleneck is None else f", {outage.bottleneck} at {outage.utilization:.0%} utilization"
         lines.append(
             f"  without {' + '.join(outage.without)}: {rule}; {outage.escalated:.1%} reach the last tier{load}"
         )
     return ["\n".join(lines)]
-
-
-def _gate(tier: Tier) -> str:
-    return "always answers" if tier.always_answers else f"{tier.rule_in_words} >= {tier.bar:g}"
 
 
 def _bill(lines: Sequence[CostLine]) -> str:
@@ -384,13 +396,13 @@ def _usd(value: float | None) -> str:
 
 def _why(plan: Plan) -> list[str]:
     solver = plan.solver
-    gap = (
-        "Proven optimal"
-        if solver.status == "proved"
-        else f"Best plan found (lower bound ${solver.bound_usd_per_hour:.3f})"
-    )
-    cascades = "cascade" if solver.candidates == 1 else "cascades"
-    lines = [f"{gap} among {solver.candidates} candidate {cascades}. {solver.message}".strip()]
+    cascades = "this cascade" if solver.candidates == 1 else f"any of the {solver.candidates} candidate cascades"
+    optimality = f"No placement of {cascades} costs less on these instance types."
+    if solver.status != "proved":
+        bound = f"${solver.bound_usd_per_hour:.3f} per hour"
+        optimality = f"This is the cheapest plan found. No placement of {cascades} can cost less than {bound}."
+
+    lines = [f"{optimality} {solver.message}".strip()]
     is_for_month = plan.month is not None and plan.month.is_autoscaled and plan.month.load_kind != "constant"
     if is_for_month:
         lines = ["The lowest monthly cost found among instance types, shares, batch sizes and floors."]
@@ -402,7 +414,8 @@ def _why(plan: Plan) -> list[str]:
     if is_for_month:
         return [*lines, *plan.rejected]
 
-    notes = [single.note for single in (plan.baseline, plan.cheapest_single) if single is not None]
+    singles = filter(None, [plan.baseline, plan.cheapest_single])
+    notes = [f"{single.in_words} costs ${single.cost.usd_per_hour_allocation:.3f} per hour." for single in singles]
     if plan.month is not None:
         notes = [f"On a fixed fleet at the peak, {note}" for note in notes]
     return [*lines, *(notes or ["No single model meets the requirements on this hardware."]), *plan.rejected]

@@ -16,6 +16,8 @@ PRICES_PREFIX = "prices: "
 """The beginning of `Front.cost_source` if the costs are dollars."""
 
 _ESTIMATE = re.compile(r"estimated(?: within a factor of (?P<factor>\d+(?:\.\d+)?))?")
+_EXACT_ESTIMATE = "estimated within a factor of 1,"
+_CORES = re.compile(r"one (?P<device>.+?) counts as (?P<cores>[\d.e+-]+) such cores(?P<overhead> and)?")
 
 
 class TimingEstimate(NamedTuple):
@@ -38,6 +40,20 @@ def timing_estimates(profile_origins: Mapping[str, str]) -> dict[str, TimingEsti
             factor = float(match["factor"]) if match["factor"] else None
             estimates[deployment] = TimingEstimate(factor, is_from_user=GIVEN_MACHINE in origin)
     return estimates
+
+
+def describe_timing_origin(origin: str) -> str:
+    """Return an entry of `Plan.profile_origins` in plain words."""
+    text = origin.replace(_EXACT_ESTIMATE, "estimated,")
+    text = text.replace(f"timed on one core of {GIVEN_MACHINE}", "from the timings of one core in coe.yaml")
+    return _CORES.sub(_describe_speed, text)
+
+
+def _describe_speed(match: re.Match[str]) -> str:
+    cores = float(match["cores"])
+    speed = f"{cores:.3g} times as fast" if cores > 1 else f"{1 / cores:.3g} times slower"
+    overhead = ", plus" if match["overhead"] else ""
+    return f"one {match['device']} is assumed to be {'equally fast' if cores == 1 else speed}{overhead}"
 
 
 def price_citation(cost_source: str) -> str:

@@ -122,6 +122,7 @@ def check_plan(project: JourneyProject) -> None:
     assert coe.Plan.model_validate(run(project.folder, "plan", "--json").json()) == plan
     assert_mentions_dollars(printed, cost.usd, cost.single_usd if has_baseline_in_headline(project) else None)
     ElementTree.parse(project.folder / "../plan.svg")
+    check_summary(project, printed)
     assert plan.workload.rate_per_s == pytest.approx(PEAK_PER_S)
 
     rent_usd_per_hour = sum(node.count * node.usd_per_hour for node in plan.nodes)
@@ -144,6 +145,18 @@ def check_plan(project: JourneyProject) -> None:
             assert all(plan.offer(placement.node_type).accelerator == "T4" for placement in placements)
         elif placements:
             assert sum(placement.replicas for placement in placements) == entry["replicas"]
+
+
+def check_summary(project: JourneyProject, printed_plan: Result) -> None:
+    """`coe plan` begins as `coe check` does, with and without details, and the parts of its cost are the plan's."""
+    check = project.opened.check()
+    beginning = " ".join(check.summary_text().split())
+    for text in (" ".join(str(check).split()), printed_plan.text, run(project.folder, "plan", "--details").text):
+        assert text.startswith(beginning)
+
+    parts_usd = {cost.name: cost.usd_per_month for cost in check.summary.costs}
+    assert sum(parts_usd.values()) == pytest.approx(coe.monthly(project.plan).usd)
+    assert ("fees and servers" in parts_usd) == any(placement.api for placement in project.plan.placements)
 
 
 def check_objective(project: JourneyProject) -> None:

@@ -4,7 +4,6 @@ from __future__ import annotations
 
 import pytest
 
-from coe.project.classifiers.check.plan_text import acceptance_condition
 from coe.types import Tier
 
 
@@ -14,10 +13,10 @@ from coe.types import Tier
         (Tier(members=("large",)), "always"),
         (Tier(members=("a",), rule="score", threshold=0.9), "if it is confident"),
         (Tier(members=("a", "b"), rule="score", threshold=0.6), "if they are confident"),
-        (Tier(members=("a", "b"), quorum=2), "if they agree"),
+        (Tier(members=("a", "b"), quorum=2), "if all agree"),
         (Tier(members=("a", "b", "c"), quorum=2), "if 2 agree"),
     ],
 )
 def test_agreement_is_mentioned_only_for_tiers_with_a_quorum(tier: Tier, words: str) -> None:
     """Models may be sure enough together although one of them disagrees."""
-    assert acceptance_condition(tier) == words
+    assert tier.condition == words

@@ -194,7 +194,7 @@ def test_a_larger_budget_buys_no_less_accuracy_and_needs_no_new_test(tmp_path):
 
     assert accuracies[0] < accuracies[1] < accuracies[2]
     assert attempts(tmp_path) == 1
-    assert "the best within 5000 USD/month. Certified: at least 9" in str(opened.check())
+    assert re.search(r"Certified: at least 9.* the best within 5000 USD/month\.", str(opened.check()))
 
     met = promises_met(opened)
     assert met["at most 5000 USD/month"] is True
@@ -221,10 +221,10 @@ def test_a_budget_pays_for_the_autoscaled_month_and_sets_open_thresholds(tmp_pat
 def test_check_mentions_a_better_plan_and_plan_shows_the_trade_without_a_test(tmp_path):
     opened = project(tmp_path, "accuracy: within 2% of large")
     (line,) = re.findall(r"more accurate than large on the test rows.*write `(.*?)`", str(opened.check()))
-    table = kind_of(opened).plan(PlanOptions(), lambda _: None).prose
+    table = kind_of(opened).plan(PlanOptions(has_details=True), lambda _: None).prose
 
     assert re.search(r"Rent against accuracy on [\d,]+ test rows", table)
-    assert re.search(r"\$[\d,]+ +\d\d\.\d% +large +reference", table)
+    assert re.search(r"\$[\d,]+ +[+-]\d+\.\d +large +reference", table)
     assert attempts(tmp_path) == 1
     assert project(tmp_path, line).plan().cascade.certificate.epsilon < 0
 

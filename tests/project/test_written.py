@@ -78,7 +78,7 @@ def test_explicit_cascade_is_certified_and_planned_unchanged(folder: Path) -> No
     a, b, c, large = held_out.answers.T
     by_hand = np.where((a == b) & (b == c), a, large)
     assert plan.cascade.certificate.losses == ((by_hand != held_out.labels) & (large == held_out.labels)).sum() > 0
-    assert "if they agree" in str(found.check())
+    assert "if all agree" in str(found.check())
 
 
 @pytest.mark.parametrize(

@@ -19,7 +19,7 @@ from coe.report.views.front_plot import front_plot
 from coe.report.views.html import render_html
 from coe.report.views.plots import report_plots
 from coe.report.views.sections import sections
-from coe.report.views.text import in_text, render_text
+from coe.report.views.text import in_text, render_brief, render_text
 from coe.types import Cascade, CascadeStats, Front, FrontPoint, ItemHashes, Tier
 from tests import report_case as case
 
@@ -49,10 +49,46 @@ def test_sections_of_a_bare_ledger_to_the_letter(bare: Report, golden: Golden) -
 
 
 def test_the_text_fits_a_terminal(report: Report, golden: Golden) -> None:
-    text = render_text(report)
+    text = render_brief(report)
     golden("report_screen.txt", text)
-    assert len(text.splitlines()) <= 55
+    assert len(text.splitlines()) <= 26
     assert max(map(len, text.splitlines())) <= 80
+
+
+def test_the_details_have_the_summary_and_every_section(report: Report) -> None:
+    headline, tiers, figures, *_ = render_brief(report).split("\n\n")
+    text = render_text(report)
+
+    assert text.startswith("\n\n".join([headline, tiers, figures]))
+    assert text.endswith(in_text([], sections(report)))
+
+
+def test_the_summary_of_a_ledger_that_was_worked_out_by_hand(report: Report) -> None:
+    summary = report.summary
+
+    assert summary.cost.value == pytest.approx(730 * 4.68)
+    assert summary.usd_per_million == pytest.approx(1300)
+    assert summary.saved_usd_per_month == pytest.approx(730 * (7.56 - 4.68))
+    assert (summary.escalated.value, summary.accuracy.value) == (0.3, 0.8)
+    assert [cost.usd_per_month for cost in summary.costs] == pytest.approx([730 * usd for usd in case.PRICES.values()])
+    assert [figure.kind for figure in summary.figures] == ["measured", "estimated", "measured", "estimated", "measured"]
+
+
+def test_one_screen_hides_no_fault() -> None:
+    faulty = summarise(case.plan(), case.records(), unaccounted=3, ledger_notes=["A file is damaged."])
+    text = " ".join(render_brief(faulty).split())
+
+    assert set(faulty.warnings) < set(faulty.notes)
+    assert "MISSED ledger" in text
+    assert "3 answers or records are missing" in text
+    assert "A file is damaged." in text
+
+
+def test_a_report_of_an_earlier_release_is_shown_without_a_summary(report: Report) -> None:
+    stored = Report.model_validate(report.model_dump(exclude={"summary", "warnings"}))
+
+    for text in (render_brief(stored), render_text(stored), render_html(stored)):
+        assert report.verdict[0] in text
 
 
 def test_every_node_type_is_shown_with_source_and_date_of_its_price(report: Report) -> None:
@@ -201,8 +237,8 @@ def bars(plot: str) -> list[tuple[str, list[float]]]:
 def test_bars_are_as_long_as_their_dollars(report: Report) -> None:
     plots = report_plots(report)
     (ours, parts), (alone, whole) = bars(plots["savings"])
-    assert "$1.30" in ours
-    assert "$2.10" in alone
+    assert "$1,300.00" in ours
+    assert "$2,100.00" in alone
     assert sum(parts) / sum(whole) == pytest.approx(1.3 / 2.1, rel=1e-3)
     dearest = max(node.usd for node in report.nodes)
     lengths = [100 * node.usd / dearest for node in report.nodes]

@@ -190,15 +190,27 @@ def check_report(folder, current, is_updated):
     assert report["costs"][1]["usd"] == close_to(bill_usd)
     assert report["baseline"]["usd"] == close_to(single_usd)
     assert report["baseline"]["saved_usd"] == close_to(current.expected(oracle.saved_usd))
+    check_summary(report["summary"], current)
     if current.plan.month is not None:
         assert sum(hour["usd"] for hour in report["timeline"]["hours"]) == close_to(bill_usd)
 
     coe_report(folder, "--html", str(folder / "report.html"))
-    for text in (coe_report(folder), (folder / "report.html").read_text()):
+    check_headline(coe_report(folder), current)
+    for text in (coe_report(folder, "--details"), (folder / "report.html").read_text()):
         assert_states(text, r"= total \(allocation\) $", bill_usd)
-        assert_states(text, r"alone 1,000 queries \S+ \S+ $", 1000 * single_usd / answers)
+        assert_states(text, r"alone 1M queries \S+ \S+ $", 1e6 * single_usd / answers)
         check_headline(text, current)
         assert ("covers only the current plan" in " ".join(text.split())) == is_updated
+
+
+def check_summary(summary, current):
+    to_month = 730 * 60 / len(current.minutes)
+    parts_usd = {cost["name"]: cost["usd_per_month"] for cost in summary["costs"]}
+
+    assert summary["saved_usd_per_month"] == pytest.approx(to_month * current.expected(oracle.saved_usd), abs=1e-5)
+    assert sum(parts_usd.values()) == pytest.approx(summary["cost"]["value"])
+    parts_usd.pop("misclassifications", None)
+    assert sum(parts_usd.values()) == pytest.approx(to_month * current.expected(oracle.bill_usd))
 
 
 def check_headline(text, current):
@@ -241,6 +253,7 @@ def check_dashboard(current):
         assert window.costs[1].usd == close_to(current.expected(oracle.bill_usd, window.since_s))
         assert window.baseline.saved_usd == close_to(current.expected(oracle.saved_usd, window.since_s))
     check_headline(view.window("all").saving, current)
+    check_summary(view.window("all").summary.model_dump(), current)
     assert report_so_far(of_all).baseline.saved_usd == close_to(current.expected(oracle.saved_usd))
 
     # The metrics come from each router's own view.

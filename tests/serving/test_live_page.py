@@ -146,13 +146,15 @@ def test_a_browser_shows_who_answers_and_what_is_saved(look: Look) -> None:
     assert "".join(hour.headline) in text["head"]
     assert "99% within" in text["head"]
     assert "no failed queries" in text["head"]
-    assert seen.view().accuracy in text["head"]
+    assert hour.summary.guarantee in text["head"]
+    for figure in hour.summary.figures:
+        assert f"{figure.name} {figure.text} {figure.detail} {figure.evidence}" in " ".join(text["head"].split())
     assert f"{100 * (hour.tiers[0].agreement or 0):.0f}% answered here" in text["pictures"]
     assert "t4-node, 35% busy" in text["pictures"]
     assert "Candidates" in text["pictures"]
     assert "chosen" in text["pictures"]
     assert "planned 1" in text["lines"]
-    assert "2 of 2 votes" in text["details"]
+    assert "if all agree" in text["details"]
     assert "30 queries compared, 3 answered differently" in audits
     assert "2 audits failed; 1 skipped for lack of budget or time" in audits
     assert set(asked.paths) <= {"/", "/live.json", "/favicon.ico"}

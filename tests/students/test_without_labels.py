@@ -193,7 +193,7 @@ def test_only_the_students_of_the_plan_are_uploaded_and_its_keys_can_be_written(
 
 
 def test_one_model_is_enough_at_a_low_load(folder):
-    assert "One model is enough." in str(changed(folder, "400/s", "1/s").check())
+    assert "A cascade was also certified, but is not cheaper" in str(changed(folder, "400/s", "1/s").check())
 
 
 def test_several_models_need_no_labels_either(folder):

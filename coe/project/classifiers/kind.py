@@ -128,6 +128,10 @@ class Classifiers(ProjectKind):
             notes = write_cluster_files(self.results, options.write)
             return Output(notes=[*notes, written_files_note(options.write)])
 
+        if not options.has_details:
+            more = f"For batch sizes, alternatives, other loads and all notes: {Command('plan', '--details')}"
+            return Output(f"{self.results.estimate(is_brief=True).overview()}\n\n{more}")
+
         trade_offs = "\n".join(self._trade_offs(plan).lines())
         paragraphs = (self.results.estimate().details(), trade_offs, plan.explain(self.results.profiles()))
         return Output("\n\n".join(filter(None, paragraphs)))
@@ -237,7 +241,7 @@ class Classifiers(ProjectKind):
         from coe.project.classifiers.bills import past_bills, report
         from coe.project.classifiers.scoring.records import job_report, jobs_of
         from coe.project.on_cluster import SERVED
-        from coe.report.views.text import render_history, render_text
+        from coe.report.views.text import render_brief, render_history, render_text
 
         # A project that has only scored files reports on those jobs.
         project = self.project
@@ -270,7 +274,7 @@ class Classifiers(ProjectKind):
 
         if options.as_json:
             return Output(verbatim=bill.model_dump_json(indent=1))
-        return Output(render_text(bill), notes=notes)
+        return Output(render_text(bill) if options.has_details else render_brief(bill), notes=notes)
 
     def estimate(self, load: Load, what_if: WhatIf, *, is_brief: bool = False) -> Check:
         from coe.project.classifiers.live.observing import observe_service

@@ -35,9 +35,18 @@ def report_notes(
     yield from startup_notes(usage)
     yield from _query_notes(served)
     yield from _load_notes(plan, served, latency)
+    yield from _price_age_notes(bill.nodes)
     yield from _node_notes(plan, bill.nodes, bill.window)
     yield from _deployment_notes(plan, usage)
     yield from _call_notes(bill.calls)
+
+
+def report_warnings(plan: Plan, usage: Usage, bill: Bill, served: ServedQueries) -> Iterable[str]:
+    """Yield those of `report_notes` that concern faults, gaps in the bill, or a fleet that differs from the plan."""
+    yield from _query_notes(served)
+    yield from _node_notes(plan, bill.nodes, bill.window)
+    yield from _deployment_notes(plan, usage)
+    yield from _unpriced_notes(bill.calls)
 
 
 def _baseline_notes(plan: Plan, usage: Usage, load_per_s: float) -> Iterable[str]:
@@ -104,11 +113,15 @@ def _call_notes(calls: Sequence[CallRow]) -> Iterable[str]:
         count = formatting.number(sum(row.late + row.failed + row.cancelled for row in calls))
         yield f"The cost includes {formatting.usd(wasted)} for late, failed or canceled calls ({count})."
 
-    yield from (formatting.unpriced(row.member, row.unpriced) for row in calls if row.unpriced)
+    yield from _unpriced_notes(calls)
     if saved := sum(row.saved_items for row in calls):
         usd = sum(row.saved_items * (row.usd + row.usd_fees) / row.items for row in calls if row.items)
         what = "busy time and fees" if any(row.usd_fees for row in calls) else "busy time"
         yield f"Early decisions saved {formatting.number(saved)} model calls, about {formatting.usd(usd)} of {what}."
+
+
+def _unpriced_notes(calls: Sequence[CallRow]) -> Iterable[str]:
+    return (formatting.unpriced(row.member, row.unpriced) for row in calls if row.unpriced)
 
 
 def _load_notes(plan: Plan, served: ServedQueries, latency: Latency | None) -> Iterable[str]:
@@ -132,14 +145,16 @@ def _load_notes(plan: Plan, served: ServedQueries, latency: Latency | None) -> I
         yield f"With {latency.requests} requests, the {share} quantile is based on fewer than five slow requests."
 
 
-def _node_notes(plan: Plan, nodes: Sequence[NodeRow], window: TimeWindow) -> Iterable[str]:
-    planned = {n.node_type: n.usd_per_hour for n in plan.rentable_nodes}
+def _price_age_notes(nodes: Sequence[NodeRow]) -> Iterable[str]:
     old = [n for n in nodes if is_dated(n.source) and n.age_days > OLD_PRICE_DAYS]
     if old:
         which = ", ".join(n.node_type for n in old)
         age_days = max(n.age_days for n in old)
         yield f"Prices are up to {age_days} days old ({which}); a newer price list may change all costs."
 
+
+def _node_notes(plan: Plan, nodes: Sequence[NodeRow], window: TimeWindow) -> Iterable[str]:
+    planned = {n.node_type: n.usd_per_hour for n in plan.rentable_nodes}
     for node in nodes:
         if not node.planned:
             yield (

@@ -7,6 +7,7 @@ from typing import Literal
 
 from coe.report.money import Monthly
 from coe.report.savings import SavingBreakdown, WaterfallStep
+from coe.report.summary import Summary
 from coe.report.sums.audits import Audited
 from coe.report.types import BaselineCost, Basis, MeasuredSpeed, Replanning, Timeline
 from coe.types import Count, Fraction, FrozenModel, Name, NotNegative, OpenFraction, Positive, Tried
@@ -145,6 +146,8 @@ class LiveWindow(FrozenModel):
     """The cost of a month at the dollars per hour of this window, all routers together."""
     baseline: BaselineCost | None = None
     """The saving in this window, as in a report, for all routers together."""
+    summary: Summary | None = None
+    """The key figures in this window, as in a report, for all routers together."""
     is_saving: bool = False
     """Whether the headline states a saving."""
     saving: str
@@ -185,6 +188,8 @@ class LiveView(FrozenModel):
     certificate: str
     accuracy: str = ""
     """The accuracy on the rows of the certificate, and what is certified."""
+    monitoring: str = ""
+    """The notice that the live accuracy is not monitored, if that is so."""
     is_certified: bool = False
     tried: tuple[Tried, ...] = ()
     """What the cascade was chosen from."""

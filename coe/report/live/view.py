@@ -7,14 +7,16 @@ queries and its part of the rent, so that the metrics of all routers add up.
 from __future__ import annotations
 
 from collections.abc import Iterator, Mapping, Sequence
+from typing import NamedTuple
 
 from coe.report import formatting
 from coe.report.findings.against_plan import rule_in_words
 from coe.report.findings.headline import below_headline, headline
 from coe.report.findings.monitoring import needs_monitoring, not_monitored, shadow_findings, shift_alert
 from coe.report.findings.notes import hourly_load_notes, startup_notes
-from coe.report.findings.quality import claimed
+from coe.report.findings.quality import Quality, claimed
 from coe.report.findings.replanning import replanning, speed_rows
+from coe.report.findings.served_summary import served_summary
 from coe.report.live.alerts import alerts
 from coe.report.live.types import LiveCalls, LiveCost, LiveMoment, LiveTier, LiveView, LiveWindow, WindowName
 from coe.report.money import SAME
@@ -69,16 +71,18 @@ def live_view(
     """
     plan = running.plan
     total = running.total()
-    speeds = [] if router == SIMULATED_ROUTER else measure_speeds(plan, total.calls, running.facts.simulated)
-    advice = None if router == SIMULATED_ROUTER else _replanning(running, speeds, now_s)
-    windows = tuple(_window(running, name, now_s, speeds, advice) for name in PERIODS)
+    is_simulated = router == SIMULATED_ROUTER
+    speeds = [] if is_simulated else measure_speeds(plan, total.calls, running.facts.simulated)
+    advice = None if is_simulated else _replanning(running, speeds, now_s)
+    audits = audits or audits_so_far(running)
+
+    findings = _Findings(speeds, advice, audits, is_simulated)
+    windows = tuple(_window(running, name, now_s, findings) for name in PERIODS)
 
     in_time = total.answers_within()[plan.workload.latency_s]
 
-    audits = audits or audits_so_far(running)
-    accuracy = _accuracy_in_words(plan)
-    if audits is None and needs_monitoring(plan) and router != SIMULATED_ROUTER:
-        accuracy += f". {not_monitored(plan)}"
+    is_unmonitored = audits is None and needs_monitoring(plan) and not is_simulated
+    monitoring = not_monitored(plan) if is_unmonitored else ""
 
     breakdown = saving_breakdown(plan, is_repriced=with_measured_baseline(plan, speeds, 0.0).is_repriced)
     view = LiveView(
@@ -97,7 +101,8 @@ def live_view(
         waiting=tuple(waiting) or (0,) * len(plan.cascade.tiers),
         audits=audits,
         certificate=certificate,
-        accuracy=accuracy,
+        accuracy=". ".join(filter(None, [_accuracy_in_words(plan), monitoring])),
+        monitoring=monitoring,
         measure=plan.workload.measure,
         is_certified=plan.cascade.certificate is not None,
         tried=plan.tried,
@@ -134,10 +139,18 @@ def _replanning(running: RunningTotals, speeds: Sequence[Speed], now_s: float) -
 # --- One window ---
 
 
-def _window(
-    running: RunningTotals, name: WindowName, now_s: float, speeds: Sequence[Speed], advice: Replanning | None
-) -> LiveWindow:
+class _Findings(NamedTuple):
+    """What holds for all windows."""
+
+    speeds: Sequence[Speed]
+    advice: Replanning | None
+    audits: Audited | None
+    is_simulated: bool
+
+
+def _window(running: RunningTotals, name: WindowName, now_s: float, findings: _Findings) -> LiveWindow:
     plan = running.plan
+    speeds, advice, audits, is_simulated = findings
     if name == "all":
         sums = running.total()
         usage = running.usage(now_s)
@@ -170,6 +183,9 @@ def _window(
         costs=_costs(comparison, usage, bill.usage_usd, own_usd),
         month=comparison.month,
         baseline=comparison.baseline,
+        summary=served_summary(
+            plan, usage, bill, comparison, speeds, Quality(audits=audits), is_simulated=is_simulated
+        ),
         is_saving=sums.answers > 0 and _is_saving(comparison),
         saving=verdict.sentence,
         headline=verdict,

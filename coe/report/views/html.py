@@ -6,7 +6,6 @@ from collections.abc import Iterable, Iterator, Mapping
 from html import escape
 
 from coe.report import formatting
-from coe.report.money import dollars
 from coe.report.types import Report
 from coe.report.views.drawing import palette_css
 from coe.report.views.plots import CSS as PLOTS_CSS
@@ -26,16 +25,17 @@ header,section,footer{min-width:0}
 .name{margin:0;color:var(--soft);font-size:17px;font-weight:600}
 h1{margin:2px 0 10px;font-size:clamp(21px,3.4vw,32px);line-height:1.2;letter-spacing:-.02em;text-wrap:balance}
 .sub{margin:0 0 22px;color:var(--soft)}
-.cards{display:grid;grid-template-columns:repeat(auto-fit,minmax(215px,1fr));gap:14px}
+.cards{display:grid;grid-template-columns:repeat(auto-fit,minmax(150px,1fr));gap:12px}
 .card{background:var(--paper);border:1px solid var(--line);border-left:4px solid var(--router);
  border-radius:10px;padding:14px 16px}
 .card.good{border-left-color:var(--good)}
 .card.bad{border-left-color:var(--bad)}
 .label{color:var(--soft);font-size:13px}
-.value{font-size:31px;font-weight:680;letter-spacing:-.02em;line-height:1.25}
+.value{font-size:27px;font-weight:680;letter-spacing:-.02em;line-height:1.25}
 .good .value{color:var(--good)}
 .bad .value{color:var(--bad)}
-.detail{color:var(--soft);font-size:12.5px;line-height:1.4}
+.detail,.evidence{color:var(--soft);font-size:12.5px;line-height:1.4}
+.evidence{margin-top:4px;font-style:italic}
 section{background:var(--paper);border:1px solid var(--line);border-radius:12px;padding:20px 24px}
 h2{margin:0 0 10px;font-size:17px;letter-spacing:-.01em}
 figure{margin:6px 0 14px}
@@ -121,28 +121,25 @@ def _cards(report: Report) -> str:
 
 
 def _each_card(report: Report) -> Iterator[str]:
-    """The cards for the price and for its benefits."""
-    if report.month is not None:
-        per_1k = formatting.usd(report.cost("allocation").usd_per_1k)
-        yield card("monthly cost", dollars(report.month.usd), f"{per_1k} per 1,000 queries", "")
+    """Yield a card for each figure of the summary, and one for the latency."""
     tone = {p.name: {True: "good", False: "bad", None: ""}[p.kept] for p in report.promises}
-    cascade = next((a for a in report.accuracy if a.role == "cascade"), None)
-    for promise in report.promises:
-        if cascade is not None and promise.name in ("accuracy", "differs"):
-            share = formatting.percent(cascade.accuracy if promise.name == "accuracy" else 1 - cascade.accuracy, 2)
-            yield card(promise.name, share, f"target: {promise.promised}", tone[promise.name])
+    for figure in [] if report.summary is None else report.summary.figures:
+        yield card(figure.name, figure.text, figure.detail, tone.get(figure.name, ""), figure.evidence)
+
     latency = report.latency
     if latency is not None:
-        share = f"{100 * latency.quantile:.4g}%"
+        label = f"p{100 * latency.quantile:.4g} latency"
         value = "never" if latency.observed_s is None else formatting.seconds(latency.observed_s)
-        yield card(f"{share} answered within", value, f"SLO: {formatting.seconds(latency.promised_s)}", tone["latency"])
+        slo = f"(SLO: {formatting.seconds(latency.promised_s)})"
+        yield card(label, value, slo, tone["latency"], f"measured at the {latency.source}")
 
 
-def card(label: str, value: str, detail: str, tone: str) -> str:
-    """Return a key figure for the top of a page."""
+def card(label: str, value: str, detail: str, tone: str, evidence: str = "") -> str:
+    """Return a key figure for the top of a page. `evidence` says whether it is measured or estimated."""
+    source = f"<div class=evidence>{escape(evidence)}</div>" if evidence else ""
     return (
         f'<div class="card {tone}"><div class=label>{escape(label)}</div>'
-        f"<div class=value>{escape(value)}</div><div class=detail>{escape(detail)}</div></div>"
+        f"<div class=value>{escape(value)}</div><div class=detail>{escape(detail)}</div>{source}</div>"
     )
 
 

@@ -100,7 +100,7 @@ def stacked(values: Iterable[tuple[str, str, float]], of: float) -> list[Part]:
 
 
 def _savings(report: Report) -> str:
-    """The bill for 1,000 queries over that of the best single model."""
+    """The bill for a million queries over that of the best single model."""
     bill, answers = report.cost("allocation"), report.served.answered + report.served.other
     if bill.usd_per_1k is None:
         return ""
@@ -110,12 +110,12 @@ def _savings(report: Report) -> str:
     single_per_1k, _ = report.baseline_usd_per_1k
     single_usd = single_per_1k or 0.0
     widest = max(sum(usd for _, _, usd in parts), single_usd)
-    texts = formatting.usd_column([bill.usd_per_1k, single_usd])
+    texts = formatting.per_million_column([bill.usd_per_1k, single_usd])
     rows = [bar("cascade", stacked(parts, widest), texts[0])]
     if single_per_1k is not None and report.against is not None:
         alone = Part(report.against.in_words, "single", 0.0, single_usd / widest if widest else 0.0)
         rows.append(bar(f"{report.against.in_words}, planned", [alone], texts[1]))
-    return bars(rows, ((name, colour) for name, colour, usd in parts if usd > 0), "Cost per 1,000 queries.")
+    return bars(rows, ((name, colour) for name, colour, usd in parts if usd > 0), "Cost per million queries.")
 
 
 def _saving_sources(report: Report) -> str:
@@ -168,7 +168,7 @@ def _nodes(report: Report) -> str:
 
 
 def _members(report: Report) -> str:
-    """Each model's dollars for 1,000 queries; the upright line is the plan."""
+    """Each model's dollars for a million queries; the upright line is the plan."""
     calls = [c for c in report.calls if c.usd_per_1k is not None]
     widest = max((max(c.usd_per_1k or 0.0, c.usd_per_1k_predicted) for c in calls), default=0.0)
     if not widest:
@@ -180,9 +180,9 @@ def _members(report: Report) -> str:
             worth,
             [("plan", min(0.998, c.usd_per_1k_predicted / widest))],
         )
-        for c, worth in zip(calls, formatting.usd_column([c.usd_per_1k for c in calls]), strict=True)
+        for c, worth in zip(calls, formatting.per_million_column([c.usd_per_1k for c in calls]), strict=True)
     ]
-    return bars(rows, note="Usage cost per 1,000 queries. The vertical line marks the planned value.")
+    return bars(rows, note="Usage cost per million queries. The vertical line marks the planned value.")
 
 
 # --- Queries ------------------------------------------------------------------------------------------------------------

@@ -8,6 +8,7 @@ from typing import Literal
 from coe.errors import Command
 from coe.report import formatting
 from coe.report.findings.causes import CallsSeen, TierSeen, likely_cause
+from coe.report.money import dollars
 from coe.report.savings import SIGN_CONVENTION
 from coe.report.types import PlannedAndMetered, Report, TierRow
 from coe.report.views import timeline_view
@@ -58,6 +59,7 @@ class Section:
 def sections(report: Report) -> tuple[Section, ...]:
     """Every section, in reading order; empty ones are left out."""
     every = (
+        _monthly_costs(report),
         _savings(report),
         _saving_sources(report),
         _promises(report),
@@ -96,8 +98,14 @@ def traffic(report: Report) -> str:
     return f"{formatting.span(window.start_s, window.end_s)}: {count} ({rate})"
 
 
+def _monthly_costs(report: Report) -> Section:
+    costs = () if report.summary is None else report.summary.costs
+    rows = tuple(TableRow((cost.name, dollars(cost.usd_per_month), cost.pays_for)) for cost in costs)
+    return Section("monthly", "Monthly cost by instance type", Table(("nodes", "a month", "for"), "lrl", rows))
+
+
 def _savings(report: Report) -> Section:
-    """The cost of a thousand queries: on the bill, as planned, and with the best single model."""
+    """The cost of a million queries: on the bill, as planned, and with the best single model."""
     bill = report.cost("allocation")
     against = report.against
     single_per_1k, single_per_1k_correct = report.baseline_usd_per_1k
@@ -105,10 +113,10 @@ def _savings(report: Report) -> Section:
 
     rows = []
     for what, paid, planned, single in (
-        ("1,000 queries", bill.usd_per_1k, bill.usd_per_1k_predicted, single_per_1k),
-        (f"1,000 {correct} answers", bill.usd_per_1k_correct, bill.usd_per_1k_correct_predicted, single_per_1k_correct),
+        ("1M queries", bill.usd_per_1k, bill.usd_per_1k_predicted, single_per_1k),
+        (f"1M {correct} answers", bill.usd_per_1k_correct, bill.usd_per_1k_correct_predicted, single_per_1k_correct),
     ):
-        money = formatting.usd_column([paid, planned, single])
+        money = formatting.per_million_column([paid, planned, single])
         rows.append(TableRow((what, *money[:2], money[2] if single is not None else "-")))
     name = "single model" if against is None else against.in_words
     return Section("savings", "Cost", Table(("", "actual", "planned", name), "lrrr", tuple(rows)))
@@ -139,13 +147,16 @@ def _promises(report: Report) -> Section:
     )
     table = Table(("objective", "status", "target", "observed"), "llll", rows)
     sentences = [f"Certificate: {report.certificate}."]
-    if any(p.kept is False and p.name in ("latency", "answers") for p in report.promises):
-        sentences.insert(0, _cause(report))
+    if cause := cause_of_delays(report):
+        sentences.insert(0, cause)
     return Section("promises", "Guarantees and SLOs", table, tuple(sentences))
 
 
-def _cause(report: Report) -> str:
-    """The likely cause of late or missing answers."""
+def cause_of_delays(report: Report) -> str:
+    """Return the likely cause of late or missing answers; empty if there were too few of them to miss an objective."""
+    if not any(promise.kept is False and promise.name in ("latency", "answers") for promise in report.promises):
+        return ""
+
     served = report.served
     calls = (
         CallsSeen(
@@ -178,7 +189,7 @@ def _bill(report: Report) -> Section:
     answers = report.served.answered + report.served.other
     amounts = formatting.usd_column([*(line.usd for line in lines), usage.usd, bill.usd])
     per_1k = [1000 * line.usd / answers if answers else None for line in lines]
-    shares = formatting.usd_column([*per_1k, usage.usd_per_1k, bill.usd_per_1k])
+    shares = formatting.per_million_column([*per_1k, usage.usd_per_1k, bill.usd_per_1k])
     prices = formatting.usd_column([line.unit_price_usd for line in lines])
 
     def row(i: int, line: CostLine) -> TableRow:
@@ -196,7 +207,7 @@ def _bill(report: Report) -> Section:
         *(row(n + i, line) for i, line in enumerate(report.other_lines)),
         total(len(lines) + 1, "= total (allocation)", bill.usd),
     )
-    titles = ("item", "quantity", "unit", "unit price", "cost", "per 1,000", "share")
+    titles = ("item", "quantity", "unit", "unit price", "cost", "per 1M", "share")
     return Section("bill", "Cost breakdown", Table(titles, "lrlrrrr", rows, essential=(0, 4, 5, 6)))
 
 
@@ -223,12 +234,16 @@ def _cloud(report: Report) -> Section:
 
 
 def _tiers(report: Report) -> Section:
-    rows = tuple(
-        TableRow((str(t.tier + 1), " + ".join(t.members), t.rule, *_tier_figures(t, is_last=t is report.tiers[-1])))
-        for t in report.tiers
-    )
-    titles = ("tier", "models", "answers if", "reach", "planned", "escalated", "planned", report.measure, "planned")
-    return Section("tiers", "Tiers", Table(titles, "lllrrrrrr", rows, essential=(0, 1, 2, 3, 4, 7)))
+    rows = []
+    for tier in report.tiers:
+        summary = None if report.summary is None else report.summary.tiers[tier.tier]
+        words = (tier.rule, "-") if summary is None else (summary.rule, ", ".join(summary.runs_on))
+        figures = _tier_figures(tier, is_last=tier is report.tiers[-1])
+        rows.append(TableRow((str(tier.tier + 1), " + ".join(tier.members), *words, *figures)))
+
+    figure_titles = ("reach", "planned", "escalated", "planned", report.measure, "planned")
+    titles = ("tier", "models", "answers", "runs on", *figure_titles)
+    return Section("tiers", "Tiers", Table(titles, "llllrrrrrr", tuple(rows), essential=(0, 1, 2, 4, 5, 8)))
 
 
 def _tier_figures(tier: TierRow, *, is_last: bool) -> tuple[str, ...]:
@@ -291,8 +306,8 @@ def _classes(report: Report) -> Section:
 
 def _members(report: Report) -> Section:
     """Every member on every node type; dollars are those of the queries of the whole service."""
-    metered = formatting.usd_column([c.usd_per_1k for c in report.calls])
-    planned = formatting.usd_column([c.usd_per_1k_predicted for c in report.calls])
+    metered = formatting.per_million_column([c.usd_per_1k for c in report.calls])
+    planned = formatting.per_million_column([c.usd_per_1k_predicted for c in report.calls])
     rows = []
     for i, c in enumerate(report.calls):
         bad = c.late + c.failed + c.cancelled
@@ -309,7 +324,7 @@ def _members(report: Report) -> Section:
             formatting.number(bad, 1),
         )
         rows.append(TableRow(cells))
-    titles = ("model", "calls", "items", "batch", "plan", "busy/item", "plan", "per 1,000", "plan", "errors")
+    titles = ("model", "calls", "items", "batch", "plan", "busy/item", "plan", "per 1M", "plan", "errors")
     return Section("members", "Models", Table(titles, "lrrrrrrrrr", tuple(rows)))
 
 

@@ -1,41 +1,91 @@
-"""The report for a terminal: the verdict in dollars per month, then plain, aligned tables."""
+"""The report for a terminal: its summary on one screen, or all of its sections as aligned tables."""
 
 from __future__ import annotations
 
 import textwrap
 from collections.abc import Iterable, Iterator, Sequence
 
+from coe.cost.model import HOURS_PER_MONTH
 from coe.errors import Command
 from coe.report import formatting
 from coe.report.findings.precision import BUCKETED
+from coe.report.money import dollars
 from coe.report.types import Report
-from coe.report.views.sections import Section, Table, TableRow, cascade, sections, traffic
+from coe.report.views.sections import Section, Table, TableRow, cascade, cause_of_delays, sections, traffic
+from coe.report.views.summary_text import WIDTH, cost_table, summary_lines
+from coe.types.base import significant
 
-WIDTH = 80
-"""Columns of a terminal."""
 GAP = 2
-ON_ONE_SCREEN = (
-    "savings",
-    "sources",
-    "promises",
-    "bill",
-    "timeline",
-    "cloud",
-    "tiers",
-    "classes",
-    "audits",
-    "labels",
-    "notes",
-)
-"""Keys of the sections that a terminal gets."""
+
+
+def render_brief(report: Report) -> str:
+    """Return what fits one screen: the summary, the cost by instance type, the objectives and any warnings."""
+    paragraphs = [
+        *_summary_paragraphs(report),
+        [] if report.summary is None else cost_table(report.summary),
+        _wrap_all([_period(report), *_objectives(report), *_other_findings(report)]),
+        list(_section(Section("warnings", "Warnings", sentences=report.warnings)))[1:] if report.warnings else [],
+        [f"More: {Command('report', '--details')}, or {Command('report', '--html', 'report.html')}"],
+    ]
+    return _join_paragraphs(paragraphs)
 
 
 def render_text(report: Report) -> str:
-    """A report as plain text: the sections that fit one screen. The page has all of them."""
-    head = [*report.verdict, f"{report.plan}: {cascade(report)}", traffic(report)]
-    body = in_text(head, (part for part in sections(report) if part.key in ON_ONE_SCREEN))
-    command = Command("report", "--html", "report.html")
-    return f"{body}\nDetails on models, latency, {report.measure} and prices: {command}\n"
+    """Return the summary and all sections of a report."""
+    head = _wrap_all([f"{report.plan}: {cascade(report)}", traffic(report)])
+    return _join_paragraphs([*_summary_paragraphs(report), head, in_text([], sections(report)).splitlines()])
+
+
+def _summary_paragraphs(report: Report) -> list[list[str]]:
+    verdict = _wrap_all(report.verdict)
+    if report.summary is None:
+        return [verdict]
+    return [verdict, [*summary_lines(report.summary), *_wrapped(report.summary.guarantee)]]
+
+
+def _period(report: Report) -> str:
+    span = formatting.span(report.window.start_s, report.window.end_s)
+    load = f"{significant(report.served.rate_per_s)} queries/s"
+    return f"Period: {span}, at {load} (planned: {significant(report.served.planned_rate_per_s, 4)})."
+
+
+def _objectives(report: Report) -> Iterator[str]:
+    """Yield a sentence for each missed objective, then those that were met, and those that are unknown."""
+    yield from (f"MISSED {objective}." for objective in report.missed)
+    if cause := cause_of_delays(report):
+        yield cause
+
+    kept = [promise for promise in report.promises if promise.kept and promise.name != "ledger"]
+    met = [f"{p.name} ({p.observed})" if p.name in ("latency", "answers") else p.name for p in kept]
+    if met:
+        yield f"Met: {', '.join(met)}."
+
+    unknown: dict[str, list[str]] = {}
+    for promise in report.promises:
+        if promise.kept is None:
+            unknown.setdefault(promise.observed, []).append(promise.name)
+    yield from (f"Unverified ({', '.join(names)}): {reason}" for reason, names in unknown.items())
+
+
+def _other_findings(report: Report) -> Iterator[str]:
+    """Yield the results of audits and late labels, and the cloud's other charges."""
+    if report.audits is not None:
+        yield f"{report.audits.says}."
+    if report.live_accuracy is not None:
+        yield from report.live_accuracy.says
+
+    if other_usd := sum(line.usd or 0.0 for line in report.cloud_lines):
+        at_least = "at least " if any(line.usd is None for line in report.cloud_lines) else ""
+        monthly_usd = dollars(other_usd * HOURS_PER_MONTH / report.window.hours)
+        yield f"Other cloud charges, such as disks, add {at_least}{monthly_usd} a month (estimated)."
+
+
+def _wrap_all(sentences: Iterable[str]) -> list[str]:
+    return [line for sentence in sentences for line in _wrapped(sentence)]
+
+
+def _join_paragraphs(paragraphs: Iterable[Sequence[str]]) -> str:
+    return "\n\n".join("\n".join(lines) for lines in paragraphs if lines) + "\n"
 
 
 def render_history(bills: Sequence[Report]) -> str:

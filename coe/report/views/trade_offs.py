@@ -59,12 +59,20 @@ class TradeOffs:
         return f"Rent against {self.measure} on {self.items:,} {self.split} rows"
 
     def lines(self) -> list[str]:
-        """Return the table, or nothing if there is only one cascade."""
+        """Return the table, or nothing if there is only one cascade.
+
+        It has differences from the plan, because the summary has stated the plan's accuracy on other rows.
+        """
         if len(self.rows) < 2:
             return []
 
-        cells = [(dollars(row.usd), f"{row.accuracy:.1%}", row.name, row.role) for row in self.rows]
-        lines = [self.title, *align_columns([("a month", self.measure, "cascade", ""), *cells], "rrll")]
+        planned = next(row.accuracy for row in self.rows if row.is_plan)
+        cells = [("a month", self.measure, "cascade", "")]
+        for row in self.rows:
+            difference = "-" if row.is_plan else f"{100 * (row.accuracy - planned):+.1f}"
+            cells.append((dollars(row.usd), difference, row.name, row.role))
+
+        lines = [f"{self.title}, in points from this plan", *align_columns(cells, "rrll")]
         if not all(row.role for row in self.rows):
             lines.append("  The other cascades are not certified, and their rents are estimates without a simulation.")
         return lines

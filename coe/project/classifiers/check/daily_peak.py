@@ -26,7 +26,7 @@ def daily_peak_notes(project: ProjectFolder, plan: Plan, request: PlanRequest) -
     if has_nodes_to_release(plan) and _baseline_may_win(plan):
         yield from stored_notes(project, "autoscaled-baseline", request, warnings, plan)
     if can_shrink(plan):
-        yield Note("autoscaling", f"{unpriced_autoscaling_advice(plan)} For the saving: {Command('plan')}")
+        yield Note("autoscaling", f"{unpriced_autoscaling_advice(plan)} For the saving: {Command('plan', '--details')}")
 
 
 def _baseline_may_win(plan: Plan) -> bool:

@@ -76,7 +76,8 @@ def load_balancer_notes(plan: Plan) -> Iterator[Note]:
     if needs_load_balancer(plan):
         yield Note(
             "needs_load_balancer",
-            f"One node's proxy cannot carry this load, so clients need a load balancer. See {Command('plan')}.",
+            "One node's proxy cannot carry this load, so clients need a load balancer. "
+            f"See {Command('plan', '--details')}.",
         )
 
 

@@ -1,61 +1,18 @@
-"""Short descriptions of a plan for `coe check` and `coe up`: its tiers, its nodes, and how it differs from another."""
+"""Short descriptions of a plan for `coe check` and `coe up`: its nodes, its latency and its differences."""
 
 from __future__ import annotations
 
-from coe.report.formatting import align_columns
+from coe.report.formatting import seconds
 from coe.report.money import SAME, dollars, monthly
-from coe.types import Cascade, Offer, Plan, Tier
+from coe.types import Offer, Plan
 from coe.types.cascades import PassedOver
 
 
-def tier_table(plan: Plan, *, is_narrow: bool = False) -> list[str]:
-    """Return the lines of a table of the tiers. A narrow table shows GPU types without their instance types."""
-    locations: dict[str, list[str]] = {}
-    for placement in plan.placements:
-        location = _node_label(plan.offer(placement.node_type), is_narrow) if placement.api is None else "hosted"
-        if placement.calls_deployment:
-            location = "your deployment"
-        if placement.on_vcpus:
-            location = "vCPUs" if is_narrow else f"{placement.node_type} (vCPUs)"
-        for member in placement.members:
-            locations.setdefault(member, []).append(location)
-
-    rows = [("queries", "models", "answers", "runs on")]
-    for tier, reach in zip(plan.cascade.tiers, plan.stats.reach, strict=True):
-        runs_on = dict.fromkeys(location for member in tier.members for location in locations[member])
-        rows.append((f"{reach:.0%}", ", ".join(tier.members), _role(plan.cascade, tier), ", ".join(runs_on)))
-
-    return align_columns(rows, "llll")
-
-
-def _role(cascade: Cascade, tier: Tier) -> str:
-    if cascade.shadow_of is not None:
-        return "always" if cascade.shadow_of in tier.members else "never (shadow mode)"
-    if cascade.has_audit_tier and tier == cascade.tiers[-1]:
-        return "only audits"
-    return acceptance_condition(tier)
-
-
-def _node_label(offer: Offer, is_narrow: bool) -> str:
-    if not offer.accelerators_per_node:
-        return offer.node_type
-    return offer.accelerator if is_narrow else f"{offer.node_type} ({offer.accelerator})"
-
-
-def acceptance_condition(tier: Tier) -> str:
-    """Describe when a tier's answer is accepted, such as ``if they agree``."""
-    if tier.always_answers:
-        return "always"
-    if tier.carry:
-        return "if all models so far are jointly confident"
-    if len(tier.members) == 1:
-        return "if it is confident"
-    if tier.quorum is None:
-        # A score such as the mean probability can pass the threshold although one model disagrees.
-        return "if they are confident"
-
-    agreement = "if they agree" if tier.quorum >= len(tier.members) else f"if {tier.quorum} agree"
-    return agreement if tier.threshold is None else f"{agreement} and are confident"
+def latency_line(plan: Plan) -> str:
+    """State the latency that a plan expects, beside its SLO."""
+    workload = plan.workload
+    within = f"{100 * workload.latency_quantile:.4g}% within {seconds(plan.latency_bound_s)}"
+    return f"Latency: {within}, estimated at the peak (SLO: {seconds(workload.latency_s)})."
 
 
 def node_list(plan: Plan) -> str:
@@ -118,7 +75,7 @@ def placement_comparison(plan: Plan, cheapest: Plan) -> str:
 
 
 def _placement_changes(plan: Plan, cheapest: Plan) -> str:
-    """List the changes that make a plan cheaper, such as ``b on L4, large on 1 L4 instead of 2``."""
+    """List the changes that make a plan cheaper, such as ``b on L4, large on 1 GPU instead of 2 GPUs``."""
     if plan.cascade.members != cheapest.cascade.members:
         return cheapest.cascade.in_words
 
@@ -143,8 +100,9 @@ def _placement_changes(plan: Plan, cheapest: Plan) -> str:
         devices_before = sum(before.values())
         devices_after = sum(after.values())
         if devices_before >= 1 and devices_after < devices_before:
-            unit = names if all(offer.accelerators_per_node for offer in offers) else f"vCPUs of {names}"
-            reductions.append(f"{member} on {devices_after:g} {unit} instead of {devices_before:g}")
+            unit = "GPU" if all(offer.accelerators_per_node for offer in offers) else "vCPU"
+            after_text, before_text = (f"{n:g} {unit}{'s' if n > 1 else ''}" for n in (devices_after, devices_before))
+            reductions.append(f"{member} on {after_text} instead of {before_text}")
 
     return ", ".join(moves + reductions) or "different thresholds or batch sizes"
 

@@ -1,10 +1,10 @@
 """The result of `coe check` for classifiers.
 
-Its text has the saving, the cascade, the guarantee and the nodes, then the warnings, then one next step. Everything
-else is in `Check.details`, which `coe plan` prints.
+Its text has the saving, the summary and the nodes, then the warnings, then one next step. `coe plan` prints
+`Check.overview`, and with `--details` also `Check.details`.
 
 `verdict.py` computes the result, and `note_list.py` collects its notes.
-`plan_text.py`, `recall_text.py` and `cheaper_model.py` format parts of it.
+`accuracy_text.py`, `plan_text.py`, `recall_text.py` and `cheaper_model.py` format parts of it.
 """
 
 from __future__ import annotations
@@ -17,6 +17,12 @@ from coe.cost.paid_capacity import idle_nodes
 from coe.data.dataset import DataSummary
 from coe.errors import Command
 from coe.planner.cpu_time import CpuTime
+from coe.project.classifiers.check.accuracy_text import (
+    accuracy_sentence,
+    budget_sentences,
+    is_reference_alone,
+    why_reference_alone,
+)
 from coe.project.classifiers.check.cheaper_model import CheaperModel
 from coe.project.classifiers.check.instance_notes import CheaperTypes
 from coe.project.classifiers.check.note_list import (
@@ -30,23 +36,25 @@ from coe.project.classifiers.check.notebook_view import check_html
 from coe.project.classifiers.check.outage_text import outage_lines, outages_as_dicts
 from coe.project.classifiers.check.owned_gpus import headline, owned_fleet_lines
 from coe.project.classifiers.check.paid_notes import paid_capacity_line
-from coe.project.classifiers.check.plan_text import node_list, passed_over, placement_comparison, tier_table
+from coe.project.classifiers.check.plan_text import latency_line, node_list, passed_over, placement_comparison
 from coe.project.classifiers.check.recall_text import agreement_lines, recall_lines, recall_warning
 from coe.project.classifiers.check.simpler_option import SimplerOption
 from coe.project.classifiers.notes import upgraded
 from coe.report.findings.transfer import describe_transfer, planned_transfer
 from coe.report.money import against_cheapest_single, monthly, usd_range
 from coe.report.savings import saving_breakdown
+from coe.report.summary import Summary, guarantee_text, planned_summary
 from coe.report.views.month import (
     constant_load_note,
     month_as_dict,
     month_lines,
     node_ranges,
 )
+from coe.report.views.summary_text import cost_table, summary_lines, tier_table
 from coe.router.audit_sizing import AuditForecast
 from coe.scheduler.owned_fleet import OwnedFleet
-from coe.types import Certificate, Plan
-from coe.types.cascades import ClassFound, points
+from coe.types import Plan
+from coe.types.cascades import ClassFound
 from coe.types.loads import LoadCurve
 from coe.types.notes import Note, NoteCode
 from coe.types.recall_losses import RecallLoss
@@ -127,18 +135,14 @@ class Check:
     recall_losses: tuple[RecallLoss, ...] = ()
 
     def __str__(self) -> str:
-        cost = monthly(self.plan)
-        warnings = [f"  - {warning}" for warning in listed_warnings(self)]
         data = "" if self.found is None else f"Data: {self.found.headline}."
         opportunities = [note.text for note in self.notes if note.code == "more_accurate_cascade"]
         tip = self.best_tip
 
         return _join_paragraphs(
-            [*self._headline(), cost.basis],
-            [] if self.plan_change is None else [self.plan_change.text],
-            self.tiers(),
+            [self.summary_text()],
             [
-                self.accuracy(),
+                self._labeled_accuracy_line(),
                 self.log_status,
                 *self.by_class(),
                 *opportunities,
@@ -146,7 +150,7 @@ class Check:
                 *self._fleet_lines(),
                 data,
             ],
-            ["Warnings", *warnings] if warnings else [],
+            self._warning_paragraph(),
             [f"next: {tip}"] if tip else [],
         )
 
@@ -159,18 +163,41 @@ class Check:
     def _repr_html_(self) -> str:
         return check_html(str(self), self.plan)
 
+    @property
+    def summary(self) -> Summary:
+        """The key figures, each marked as measured or estimated."""
+        return planned_summary(self.plan).model_copy(update={"guarantee": self._guarantee()})
+
+    def summary_text(self) -> str:
+        """Return the saving and the summary, with which `coe check` and `coe plan` begin."""
+        summary = self.summary
+        return _join_paragraphs(
+            [*self._headline(), monthly(self.plan).basis],
+            [] if self.plan_change is None else [self.plan_change.text],
+            ["\n".join(summary_lines(summary)), summary.guarantee],
+        )
+
+    def overview(self) -> str:
+        """Return the summary, the cost and the models of each instance type, the latency and the warnings."""
+        return _join_paragraphs(
+            [self.summary_text()],
+            cost_table(self.summary),
+            [latency_line(self.plan), *map(str, load_balancer_notes(self.plan))],
+            self._warning_paragraph(),
+        )
+
     def details(self) -> str:
-        """Return what `str()` leaves out: the sources of the saving, the load, the alternatives and all notes."""
+        """Return the summary, the sources of the saving, the load, the alternatives and all notes."""
         breakdown = saving_breakdown(self.plan)
         cpu_time = "" if self.cpu_time is None else f"{self.cpu_time}."
 
-        cheaper_types = None if self.cheaper_types is None else self.cheaper_types.tip(self.plan)
-        notes = [cheaper_types, self.simpler_option, *self.notes, *self.comparisons]
-        note_lines = [f"  - {note}" for note in notes if note]
+        beginning = self.summary_text()
+        note_lines = [f"  - {note}" for note in self.all_notes if note.text not in beginning]
         data_lines = [] if self.found is None else [f"  {line}" for line in str(self.found).splitlines()]
 
         return _join_paragraphs(
-            self._headline(),
+            [beginning],
+            cost_table(self.summary),
             [] if breakdown is None else breakdown.text(),
             [*self.load_lines(), cpu_time],
             ["Notes", *note_lines] if note_lines else [],
@@ -188,6 +215,7 @@ class Check:
         change = self.plan_change
         transfer = planned_transfer(plan)
         return {
+            "summary": self.summary.model_dump(mode="json"),
             "usd_per_month": cost.usd,
             "usd_per_month_range": usd_range(plan),
             "single_model": single.single,
@@ -286,13 +314,14 @@ class Check:
         Args:
             cards: Show GPU types without their instance types, for a narrow screen.
         """
-        return tier_table(self.plan, is_narrow=cards)
+        return tier_table(self.summary.tiers, is_narrow=cards)
 
     def accuracy(self) -> str:
         """Describe the measured accuracy and the certificate."""
-        if self.plan.workload.is_label_free:
-            return self._disagreement_text() + self._labeled_accuracy_text()
-        return self._accuracy_text()
+        line = " ".join(
+            filter(None, ["" if self.refusal else accuracy_sentence(self.summary.accuracy), self._guarantee()])
+        )
+        return "\n".join(filter(None, [line, self._labeled_accuracy_line()]))
 
     def by_class(self) -> Iterator[str]:
         """Yield sentences on individual classes.
@@ -317,6 +346,32 @@ class Check:
             *owned_fleet_lines(self.owned_fleet, self.plan),
         ]
 
+    def _guarantee(self) -> str:
+        """State the certificate, or what has refused or refuted it. For the reference model alone, explain why."""
+        if self.refusal:
+            return self.refusal
+        if is_reference_alone(self.plan):
+            return why_reference_alone(self.plan, is_written=self.is_written, has_cascade=self.has_cascade)
+
+        certificate = self.refutation or guarantee_text(self.plan, self.found.group if self.found else "")
+        return " ".join([certificate, *budget_sentences(self.plan)])
+
+    def _labeled_accuracy_line(self) -> str:
+        """Return the true accuracy of a label-free plan. Empty if no held-out row has a label."""
+        labeled = self.on_labels
+        if labeled is None:
+            return ""
+
+        text = f"Accuracy on the {labeled.rows:,} labeled held-out rows: {labeled.accuracy:.1%}"
+        reference = self.plan.workload.reference
+        if self.plan.cascade.members != (reference,):
+            text += f" ({reference}: {labeled.reference_accuracy:.1%})"
+        return f"{text}."
+
+    def _warning_paragraph(self) -> list[str]:
+        warnings = [f"  - {warning}" for warning in listed_warnings(self)]
+        return ["Warnings", *warnings] if warnings else []
+
     def _fleet_lines(self) -> Iterator[str]:
         """Yield the nodes, and the load that they are planned for."""
         plan = self.plan
@@ -340,7 +395,7 @@ class Check:
                 unused.setdefault(note.machine, []).append(note.gpus)
         if unused:
             gpus = "; ".join(f"{', '.join(groups)} of {machine}" for machine, groups in unused.items())
-            yield f"Unused GPUs: {gpus}. For the reasons: {Command('plan')}"
+            yield f"Unused GPUs: {gpus}. For the reasons: {Command('plan', '--details')}"
 
         yield constant_load_note(plan, None) if month is None else f"Load: {month.load}."
 
@@ -358,102 +413,6 @@ class Check:
             "accuracy": None if self.on_labels is None else self.on_labels.accuracy,
             "differs": 1 - stats.accuracy if certificate is None else certificate.loss_rate,
         }
-
-    @property
-    def _within_budget(self) -> str:
-        budget = self.plan.workload.budget
-        return "" if budget is None else f", the best within {budget}"
-
-    def _accuracy_text(self) -> str:
-        """Describe the accuracy and the certificate of a plan that was certified on labels."""
-        cascade = self.plan.cascade
-        comparison = cascade.compared
-        certificate = cascade.certificate
-        if comparison is None or certificate is None or comparison.accuracy is None:
-            return self.refusal or cascade.explain()
-
-        reference_accuracy = f"{comparison.reference_accuracy:.1%}"
-        if certificate.claim == "error":
-            others = (
-                ""
-                if cascade.members == (certificate.reference,)
-                else f" ({certificate.reference}: {reference_accuracy})"
-            )
-            guarantee = self._guarantee_text(certificate, f"at least {certificate.min_accuracy:.1%}")
-            text = f"Accuracy: {comparison.accuracy:.1%}{others}{self._within_budget}. {guarantee}"
-            return " ".join([text, *map(str, comparison.scarce[:1])])
-
-        if cascade.members != (certificate.reference,):
-            epsilon = certificate.epsilon
-            bound = f"at least {points(-epsilon)} higher" if epsilon < 0 else f"at most {points(epsilon)} lower"
-            guarantee = self._guarantee_text(certificate, bound)
-            accuracy = f"{comparison.accuracy:.1%} ({certificate.reference}: {reference_accuracy})"
-            return f"Accuracy: {accuracy}{self._within_budget}. {guarantee}"
-
-        # The plan is the reference model alone, so explain why.
-        if self.is_written:
-            return f"Accuracy: {reference_accuracy}. This is the reference model, so it needs no certificate."
-        if self.has_cascade:
-            return f"Accuracy: {reference_accuracy}. A cascade was also certified, but {self._why_no_cascade()}."
-        return f"Accuracy: {reference_accuracy}; {comparison.why_alone}"
-
-    def _disagreement_text(self) -> str:
-        """Describe the disagreement rate and the certificate of a label-free plan."""
-        cascade = self.plan.cascade
-        comparison = cascade.compared
-        certificate = cascade.certificate
-        if certificate is None or comparison is None:
-            return self.refusal
-
-        reference = self.plan.workload.reference
-        if cascade.members != (reference,):
-            disagreement_rate = certificate.loss_rate
-            guarantee = self._guarantee_text(certificate, f"at most {100 * certificate.epsilon:.3g}% of queries differ")
-            rows = "the held-out rows, weighted by `prevalence`" if certificate.strata else "the held-out rows"
-            return f"Differs from {reference} on {disagreement_rate:.1%} of {rows}{self._within_budget}. {guarantee}"
-
-        # The plan is the reference model alone, so explain why.
-        if self.is_written:
-            return f"{reference} is the reference model, so it needs no certificate."
-        if self.has_cascade:
-            return f"One model is enough. A cascade was also certified, but {self._why_no_cascade()}."
-        return f"{reference} answers all queries: {comparison.why_alone}"
-
-    def _labeled_accuracy_text(self) -> str:
-        """Return an extra line with a label-free plan's true accuracy. Empty if no held-out row has a label."""
-        labeled = self.on_labels
-        if labeled is None:
-            return ""
-
-        text = f"\nAccuracy on the {labeled.rows:,} labeled held-out rows: {labeled.accuracy:.1%}"
-        reference = self.plan.workload.reference
-        if self.plan.cascade.members != (reference,):
-            text += f" ({reference}: {labeled.reference_accuracy:.1%})"
-        return f"{text}."
-
-    def _guarantee_text(self, certificate: Certificate, bound: str) -> str:
-        """State a certificate's bound, such as ``at most 1 point lower``, with its confidence level and evidence."""
-        if self.refutation:
-            return self.refutation
-
-        confidence = 100 * (1 - certificate.delta)
-        evidence = certificate.evidence(self.found.group if self.found else "")
-
-        text = f"Certified: {bound}, with {confidence:.4g}% confidence, based on {evidence}."
-        if certificate.classes:
-            text += f" Also certified: {certificate.recall_limits}."
-        return text
-
-    def _why_no_cascade(self) -> str:
-        """Explain why a single model was chosen although a cascade is certified."""
-        if self.plan.workload.budget is not None:
-            return f"this model is the best within {self.plan.workload.budget}"
-
-        # If a cascade was rejected only for its cost, the reason states a dollar amount.
-        reasons = self.plan.rejected
-        if reasons and all("$" not in reason for reason in reasons):
-            return f"is infeasible ({reasons[0]})"
-        return "is not cheaper at this load"
 
 
 def _join_paragraphs(*paragraphs: list[str]) -> str:
