@@ -318,9 +318,9 @@ class Check:
 
     def accuracy(self) -> str:
         """Describe the measured accuracy and the certificate."""
-        line = " ".join(
-            filter(None, ["" if self.refusal else accuracy_sentence(self.summary.accuracy), self._guarantee()])
-        )
+        summary = self.summary
+        figure = "" if self.refusal else accuracy_sentence(summary.accuracy)
+        line = f"{figure} {summary.guarantee}".lstrip()
         return "\n".join(filter(None, [line, self._labeled_accuracy_line()]))
 
     def by_class(self) -> Iterator[str]:
