@@ -3,11 +3,11 @@
 from __future__ import annotations
 
 from collections.abc import Iterator
-from typing import TYPE_CHECKING
 
 from coe.data.labels import in_yaml
 from coe.errors import Command
 from coe.project.classifiers.check.cheaper_model import CheaperModel, serve_anyway_advice
+from coe.project.classifiers.check.findings import CheckFindings
 from coe.project.classifiers.check.outage_text import outage_lines
 from coe.project.classifiers.check.paid_notes import paid_capacity_line
 from coe.project.classifiers.check.plan_text import passed_over
@@ -17,11 +17,8 @@ from coe.types import Plan
 from coe.types.load_limits import needs_load_balancer
 from coe.types.notes import Note, with_code
 
-if TYPE_CHECKING:
-    from coe.project.classifiers.check.result import Check
 
-
-def all_notes(check: Check) -> tuple[Note, ...]:
+def all_notes(check: CheckFindings) -> tuple[Note, ...]:
     """Return the warnings, then the tips with the largest saving first, then the remarks. Each text occurs once."""
     plan = check.plan
     notes = [
@@ -37,7 +34,7 @@ def all_notes(check: Check) -> tuple[Note, ...]:
     return tuple(dict.fromkeys(notes))
 
 
-def listed_warnings(check: Check) -> Iterator[Note]:
+def listed_warnings(check: CheckFindings) -> Iterator[Note]:
     """Yield what the user should decide, correct or verify, as listed under "Warnings"."""
     plan = check.plan
     rival = check.cheaper_model
@@ -60,7 +57,7 @@ def listed_warnings(check: Check) -> Iterator[Note]:
         yield from check.found.warnings()
 
 
-def cost_tips(check: Check) -> Iterator[Note]:
+def cost_tips(check: CheckFindings) -> Iterator[Note]:
     """Yield the changes that would lower the cost."""
     yield from (note for note in check.notes if note.severity == "tip")
     if check.cheaper_types is not None:
@@ -81,7 +78,7 @@ def load_balancer_notes(plan: Plan) -> Iterator[Note]:
         )
 
 
-def passed_over_notes(check: Check) -> Iterator[Note]:
+def passed_over_notes(check: CheckFindings) -> Iterator[Note]:
     """Name a cheaper cascade that was rejected for missing a class."""
     rejected = passed_over(check.plan)
     if rejected is None:
@@ -94,7 +91,7 @@ def passed_over_notes(check: Check) -> Iterator[Note]:
     yield Note("cascade_passed_over", f"{rejected} {advice}".rstrip())
 
 
-def _remarks(check: Check) -> Iterator[Note]:
+def _remarks(check: CheckFindings) -> Iterator[Note]:
     plan = check.plan
     yield from (note for note in check.notes if note.severity == "info")
     yield from passed_over_notes(check)
@@ -107,7 +104,7 @@ def _remarks(check: Check) -> Iterator[Note]:
         yield Note("assumed_constant_load", constant_load_note(plan, check.daily_cycle))
 
 
-def _wins_by_gpus(check: Check, rival: CheaperModel) -> bool:
+def _wins_by_gpus(check: CheckFindings, rival: CheaperModel) -> bool:
     """Return whether the rival is the reference model, and takes more owned GPUs for the same cost."""
     saves_gpus = check.owned_fleet is not None and check.owned_fleet.saves_gpus
     return saves_gpus and rival.single.member == check.plan.workload.reference and not check.is_choice_open
