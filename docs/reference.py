@@ -1,4 +1,4 @@
-"""Generate reference.md from the code: every command, key of coe.yaml, metric and environment variable.
+"""Generate reference.md from the code: every command, key of coe.yaml, note, metric and environment variable.
 
 python -m docs.reference
 """
@@ -33,9 +33,11 @@ from coe.project.file import ProjectFile
 from coe.project.load.settings import LoadSettings
 from coe.serving.http import metrics as service_metrics
 from coe.types import Member, Offer
+from coe.types.notes import SEVERITIES
 from coe.types.servers import ServedModel
 from coe.web.prometheus import Definition
 from docs.descriptions import MACHINE_KEYS, MODEL_KEYS, VARIABLES
+from docs.note_codes import NOTE_CODES
 
 PAGE = Path(__file__).with_name("reference.md")
 WRITTEN_AS = {"expensive": "else", "confirm": "watch_only", "any_tools": "tools"}
@@ -88,6 +90,14 @@ def reference() -> str:
         _model_keys(),
         "## Keys of a machine\n\nFor example, `{aws/g6.xlarge: {usd_per_hour: 0.55, quota: 4}}`.\n",
         _machine_keys(),
+        "## Notes\n\nFor classifiers, `notes` in `coe check --json` lists every warning, tip and remark with its `code`, "
+        "`severity` and `text`. In Python, they are in `project.check().all_notes`. Match on the code, because the "
+        "text may change. A `warning` needs a decision or a correction, a `tip` may lower the cost, and an `info` needs "
+        "no action. Later releases may add codes. The older key `warnings` has the texts of only some notes, of any severity.\n",
+        _table(
+            ("Code", "Severity", "Meaning"),
+            ((f"`{code}`", kind, NOTE_CODES[code]) for code, kind in SEVERITIES.items()),
+        ),
         "## Metrics\n\n### Classifier service\n\nEvery sample also has the label `router`.\n",
         _metrics(service_metrics.METRICS, LATENCY_HISTOGRAM),
         "### LLM gateway\n",

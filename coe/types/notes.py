@@ -1,6 +1,6 @@
 """The notes of `coe check` and `coe plan`, and their codes.
 
-Programs match on the codes, so a released code keeps its name and its meaning. `docs/descriptions.py` describes each.
+Programs match on the codes, so a released code keeps its name and its meaning. `docs/note_codes.py` describes each.
 """
 
 from __future__ import annotations
@@ -163,7 +163,7 @@ InfoCode = Literal[
 ]
 NoteCode = WarningCode | TipCode | InfoCode
 
-SEVERITIES: dict[str, Severity] = {
+SEVERITIES: dict[NoteCode, Severity] = {
     **dict.fromkeys(get_args(WarningCode), "warning"),
     **dict.fromkeys(get_args(TipCode), "tip"),
     **dict.fromkeys(get_args(InfoCode), "info"),

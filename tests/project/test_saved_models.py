@@ -139,7 +139,8 @@ def test_another_version_of_scikit_learn_is_named(monkeypatch: pytest.MonkeyPatc
         joblib.dump(PIPELINE, "m.pkl", compress=3)
         joblib.dump(broken, "broken.pkl")
     told = f"saved with scikit-learn 1.2.2, but {sklearn.__version__} is installed"
-    assert told in " ".join(project("{joblib: m.pkl}").stages.predictions.notes())
+    notes = {note.code: note for note in project("{joblib: m.pkl}").stages.predictions.notes()}
+    assert told in notes["other_library_version"]
     with pytest.raises(InvalidInput, match=told):
         offline(project("{joblib: broken.pkl}"))
 

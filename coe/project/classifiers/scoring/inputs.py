@@ -30,6 +30,7 @@ from coe.scoring.items import Layout
 from coe.scoring.source import TableSource
 from coe.storage import files
 from coe.types import BEST, Member, Prices, Profiles
+from coe.types.notes import Note
 from coe.types.servers import is_served
 
 _INCOMPATIBLE_OPTIONS = (
@@ -152,7 +153,7 @@ class ScoringProject(ProjectFolder):
         tables = [] if self.source.is_remote else [self.source.path]
         return ProjectData(self.folder, (*self._configured_data, *tables), self._inputs.rows)
 
-    def model_notes(self) -> list[str]:
+    def model_notes(self) -> list[Note]:
         """Return the notes about the models' inferred input options."""
         return self._inputs.input_option_notes()
 

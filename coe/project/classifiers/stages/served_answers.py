@@ -14,6 +14,7 @@ from coe.members.code import fingerprint
 from coe.project.classifiers.stages.logged_reference import LoggedReference
 from coe.project.classifiers.stages.round_files import StoredRound, row_keys, source_of
 from coe.types import ABSTAINED, IntArray
+from coe.types.notes import Note
 from coe.types.tables import PredictionTable
 
 
@@ -59,7 +60,7 @@ class ServedAnswers(LoggedReference):
         """Return a sentence on what the certificate rests on."""
         return "The certificate rests on a uniform sample of live queries that arrived after all training rows."
 
-    def notes(self) -> Iterator[str]:
+    def notes(self) -> Iterator[Note]:
         """Yield nothing, because the service has already read the replies."""
         yield from ()
 
