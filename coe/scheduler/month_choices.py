@@ -1,4 +1,19 @@
-"""The ways to run one model under autoscaling: its pools of devices, their order, a share, a batch size and a floor."""
+"""The ways to run one model under autoscaling: its pools of devices, their order, a share, a batch size and a floor.
+
+For example, a project has two reserved L4 nodes, may rent T4 nodes, and runs the model `large` on either:
+
+- A **pool** is one kind of device: the GPUs of the L4 nodes, or those of the T4 nodes. The spare vCPUs of the T4 nodes
+  would be a third pool.
+- A **site** lists the pools that the model uses, in the order in which they fill: L4, then T4. It is unrelated to the
+  key `sites` of `coe.yaml`.
+- Its **base** is every pool but the last, with a limit on its nodes: two L4 nodes. The T4s take only the load that
+  exceeds those. This is ``Site(pools=(l4, t4), base_nodes=(2,))``.
+- A **column** is one way to run a replica in a pool, such as half an L4 with batches of up to 8.
+- A **floor** is the minimum replicas in the first pool. With a floor of 3, the load of a quiet hour is spread over
+  three replicas even if one could carry it. That shortens the waits, but keeps both L4 nodes in use.
+
+A `Choice` on this site is a column for each pool, both with batches of 8, and the floor of 3.
+"""
 
 from __future__ import annotations
 
