@@ -54,14 +54,25 @@ def idle_lines(offers: Iterable[Offer], nodes: Mapping[str, int]) -> tuple[CostL
         if offer.paid and idle > 0:
             name = _IDLE_PREFIX + offer.node_type
             usd = offer.usd_per_hour
-            lines.append(CostLine(name=name, quantity=idle, unit=IDLE_UNIT, unit_price_usd=usd, usd=idle * usd))
+            lines.append(
+                CostLine(
+                    name=name,
+                    quantity=idle,
+                    unit=IDLE_UNIT,
+                    unit_price_usd=usd,
+                    usd=idle * usd,
+                    idle_node_type=offer.node_type,
+                )
+            )
     return tuple(lines)
 
 
 def idle_nodes(plan: Plan) -> dict[str, int]:
     """Return the paid nodes that a plan does not use, by instance type."""
     lines = (line for line in plan.allocation_lines if line.unit == IDLE_UNIT)
-    return {line.name.removeprefix(_IDLE_PREFIX): round(line.quantity) for line in lines}
+
+    # In a plan of release 0.8.0 or earlier, only the line's name has the instance type.
+    return {line.idle_node_type or line.name.removeprefix(_IDLE_PREFIX): round(line.quantity) for line in lines}
 
 
 def idle_usd_per_hour(plan: Plan) -> float:

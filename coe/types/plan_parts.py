@@ -255,14 +255,18 @@ class Standby(FrozenModel):
     profile_origin: str
 
 
-class CostLine(FrozenModel):
+class CostLine(ExtendedModel):
     """quantity x unit_price_usd = usd. Lines of one cost basis add up to the bill."""
+
+    added = ("idle_node_type",)
 
     name: str
     quantity: float
     unit: str
     unit_price_usd: float
     usd: float
+    idle_node_type: str | None = None
+    """The instance type, if the line is for paid nodes that the plan does not use."""
 
 
 class PredictedCost(FrozenModel):

@@ -5,13 +5,14 @@ import yaml
 
 import coe
 from benchmarks.planning.check_time import encoder_timings, write_project
+from coe.cost.paid_capacity import idle_nodes
 from coe.errors import InvalidInput
 from coe.project.classifiers.keys.placement_key import plan_as_yaml
 from coe.report.money import monthly
 from coe.router.fleet import Fleet, FleetPolicy, Reading
 from coe.router.scaling import replica_bounds, whole_work_per_query_s, work_per_query_s
 from coe.simulator.month import running_replicas
-from coe.types import Scaling
+from coe.types import Plan, Scaling
 
 pytestmark = pytest.mark.slow
 
@@ -42,6 +43,13 @@ def test_a_reservation_that_carries_the_load_rents_nothing(tmp_path):
     assert sum(line.usd for line in check.plan.allocation_lines) == pytest.approx(6)
     assert str(check).startswith("2 GPUs freed: the cascade takes 1 instead of 3 for large alone")
     assert "Idle: 1 x g5.12xlarge ($2,190)" in str(check)
+
+    # A plan of release 0.8.0 has the idle type only in the line's name, and must keep its JSON.
+    stored = check.plan.model_dump(mode="json", by_alias=True)
+    assert stored["allocation_lines"][-1].pop("idle_node_type") == "g5.12xlarge"
+    earlier = Plan.model_validate(stored)
+    assert idle_nodes(earlier) == {"g5.12xlarge": 1}
+    assert earlier.model_dump(mode="json", by_alias=True) == stored
 
     # With a cost ceiling, a model may grow onto all eight paid GPUs, and no further.
     large = check.plan.placements[-1]
