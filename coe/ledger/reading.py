@@ -24,6 +24,7 @@ from coe.ledger.summing import Tally
 from coe.ledger.sums_file import Position
 from coe.ledger.unwritten import Unwritten, is_disk_full, plan_prefix, read_markers
 from coe.types.billing import DAY_S
+from coe.types.notes import RoutineNote
 from coe.types.records import NodeSpan, Record
 from coe.types.sums import (
     ALL_TIME,
@@ -311,10 +312,8 @@ class LedgerReader:
             notes.append(f"{_some(partial)} complete only in the hourly aggregates, which were not read.")
         if open_ones := sum(own.is_open for own in read):
             which = "The ledger is" if len(read) == 1 else f"{open_ones} of {len(read)} ledgers are"
-            notes.append(
-                f"{which} not closed: the router is still running, or it was killed and the records of its last "
-                f"{FLUSH_S:g} s are lost."
-            )
+            reason = f"the router is still running, or it was killed and the records of its last {FLUSH_S:g} s are lost"
+            notes.append(RoutineNote(f"{which} not closed: {reason}."))
         self.torn_lines = sum(own.torn_lines for own in read)
         self.missing_records = sum(own.missing_records for own in read)
 

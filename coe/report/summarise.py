@@ -16,7 +16,7 @@ from coe.report.findings.monitoring import (
     shift_alert,
 )
 from coe.report.findings.notes import client_notes, cluster_notes, report_notes, report_warnings, router_notes
-from coe.report.findings.precision import BUCKETED, precision_notes
+from coe.report.findings.precision import precision_notes
 from coe.report.findings.promises import check_promises, misses_slo
 from coe.report.findings.quality import Quality, claim_in_words, judge
 from coe.report.findings.replanning import replanning, speed_rows
@@ -35,6 +35,7 @@ from coe.report.sums.running_totals import RunningTotals
 from coe.report.sums.usage import Usage
 from coe.report.types import Latency, Report, ServedQueries
 from coe.types import Plan
+from coe.types.notes import RoutineNote
 from coe.types.records import Bench, Record
 from coe.types.tables import PredictionTable
 
@@ -177,6 +178,7 @@ def _assemble(
     if quality.audits is None and needs_monitoring(plan):
         notes.append(f"{not_monitored(plan)} To detect drift, add `monitoring: audits` to coe.yaml.")
 
+    ledger_warnings = [note for note in ledger_notes if not isinstance(note, RoutineNote)]
     return Report(
         plan=plan.name,
         plan_fingerprint=plan.fingerprint(),
@@ -218,5 +220,5 @@ def _assemble(
         comparisons=tuple(planned_and_metered(plan, costs, quality, tiers, bill.calls)),
         notes=(*notes, *ledger_notes),
         ledger_notes=tuple(ledger_notes),
-        warnings=(*report_warnings(served_plan, usage, bill, served), *(n for n in ledger_notes if n != BUCKETED)),
+        warnings=(*report_warnings(served_plan, usage, bill, served), *ledger_warnings),
     )

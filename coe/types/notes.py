@@ -239,6 +239,10 @@ class Note(str):
         return {"code": self.code, "severity": self.severity, "text": self.text}
 
 
+class RoutineNote(str):
+    """A note of a cost report that a healthy service has too, so that only the report's details show it."""
+
+
 def with_code(code: NoteCode, texts: Iterable[str]) -> Iterator[Note]:
     """Yield a note for each text that is not empty. A text that is already a note keeps its own code."""
     for text in filter(None, texts):

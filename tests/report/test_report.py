@@ -12,6 +12,7 @@ import numpy as np
 import pytest
 
 from coe.report import formatting
+from coe.report.findings.precision import BUCKETED
 from coe.report.summarise import summarise
 from coe.report.types import Report
 from coe.report.views.drawing import FONT_PX, text_width_px
@@ -19,6 +20,7 @@ from coe.report.views.front_plot import front_plot
 from coe.report.views.html import render_html
 from coe.report.views.plots import report_plots
 from coe.report.views.sections import sections
+from coe.report.views.summary_text import cost_table
 from coe.report.views.text import in_text, render_brief, render_text
 from coe.types import Cascade, CascadeStats, Front, FrontPoint, ItemHashes, Tier
 from tests import report_case as case
@@ -75,13 +77,25 @@ def test_the_summary_of_a_ledger_that_was_worked_out_by_hand(report: Report) -> 
 
 
 def test_one_screen_hides_no_fault() -> None:
-    faulty = summarise(case.plan(), case.records(), unaccounted=3, ledger_notes=["A file is damaged."])
+    faulty = summarise(case.plan(), case.records(), unaccounted=3, ledger_notes=["A file is damaged.", BUCKETED])
     text = " ".join(render_brief(faulty).split())
 
     assert set(faulty.warnings) < set(faulty.notes)
     assert "MISSED ledger" in text
     assert "3 answers or records are missing" in text
     assert "A file is damaged." in text
+    assert BUCKETED not in text
+    assert BUCKETED in faulty.notes
+
+
+def test_many_models_on_one_node_stay_within_the_terminal(report: Report) -> None:
+    models = [f"model-{number} (0.125 GPU)" for number in range(8)]
+    rent = report.summary.costs[0].model_copy(update={"pays_for": ", ".join(models)})
+
+    lines = cost_table(report.summary.model_copy(update={"costs": (rent,)}))
+
+    assert max(map(len, lines)) <= 80
+    assert " ".join(" ".join(lines).split()).endswith(rent.pays_for)
 
 
 def test_a_report_of_an_earlier_release_is_shown_without_a_summary(report: Report) -> None:

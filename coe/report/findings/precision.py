@@ -7,9 +7,10 @@ from collections.abc import Iterable, Iterator, Mapping
 
 from coe.report import formatting
 from coe.report.types import NodeRow
+from coe.types.notes import RoutineNote
 from coe.types.sums import ACCURACY, HOUR_S, CallSums, HourSums
 
-BUCKETED = f"Latencies come from hourly aggregates and are accurate to within {ACCURACY:.0%}."
+BUCKETED = RoutineNote(f"Latencies come from hourly aggregates and are accurate to within {ACCURACY:.0%}.")
 CONFIDENT = 1.96
 """Standard deviations on either side of an estimate, for a 95% interval."""
 
@@ -53,7 +54,7 @@ def sampling_notes(calls: Iterable[CallSums], usd_per_device_s: Mapping[str, flo
             "are exact."
         )
     else:
-        yield (
+        yield RoutineNote(
             "The ledger's records are sampled, but this report counts every call. Usage estimated from the sample "
             f"alone would be {interval}."
         )

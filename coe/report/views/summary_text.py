@@ -10,6 +10,7 @@ from coe.report.summary import Summary, SummaryTier
 
 WIDTH = 80
 """The columns of a terminal."""
+_MIN_LIST_WIDTH = 30
 
 
 def summary_lines(summary: Summary) -> list[str]:
@@ -32,6 +33,26 @@ def tier_table(tiers: Sequence[SummaryTier], *, is_narrow: bool) -> list[str]:
 
 
 def cost_table(summary: Summary) -> list[str]:
-    """Return a line for each part of the monthly cost."""
-    rows = [(cost.name, dollars(cost.usd_per_month), cost.pays_for) for cost in summary.costs]
-    return align_columns([("nodes", "a month", "for"), *rows], "lrl")
+    """Return the parts of the monthly cost, with what each pays for."""
+    left = [("nodes", "a month"), *((cost.name, dollars(cost.usd_per_month)) for cost in summary.costs)]
+    header, *starts = align_columns(left, "lr")
+    width = max(_MIN_LIST_WIDTH, WIDTH - len(header) - 2)
+
+    lines = [f"{header}  for"]
+    for start, cost in zip(starts, summary.costs, strict=True):
+        first, *rest = _wrap_list(cost.pays_for, width)
+        lines += [f"{start}  {first}".rstrip(), *(f"{'':{len(header)}}  {line}" for line in rest)]
+    return lines
+
+
+def _wrap_list(text: str, width: int) -> list[str]:
+    """Break a comma-separated list into lines, only between its entries."""
+    first, *entries = text.split(", ")
+    lines = [first]
+    for entry in entries:
+        lines[-1] += ","
+        if len(lines[-1]) + len(entry) + 2 > width:
+            lines.append(entry)
+        else:
+            lines[-1] += f" {entry}"
+    return lines
