@@ -148,7 +148,8 @@ def test_a_browser_shows_who_answers_and_what_is_saved(look: Look) -> None:
     assert "no failed queries" in text["head"]
     assert hour.summary.guarantee in text["head"]
     for figure in hour.summary.figures:
-        assert f"{figure.name} {figure.text} {figure.detail} {figure.evidence}" in " ".join(text["head"].split())
+        words = filter(None, [figure.name, figure.text, figure.detail, figure.evidence])
+        assert " ".join(words) in " ".join(text["head"].split())
     assert f"{100 * (hour.tiers[0].agreement or 0):.0f}% answered here" in text["pictures"]
     assert "t4-node, 35% busy" in text["pictures"]
     assert "Candidates" in text["pictures"]

@@ -112,7 +112,7 @@ def test_a_rerun_trains_and_predicts_nothing_even_without_the_cache(folder):
 
 def test_all_output_says_differs_and_claims_no_accuracy(folder, capsys, monkeypatch):
     monkeypatch.setenv("COE_AGREE", "1")
-    for command in ("check", "plan", "plan --what-if load=800/s", "simulate --seconds 2"):
+    for command in ("check", "plan", "plan --details", "plan --what-if load=800/s", "simulate --seconds 2"):
         name, *options = command.split()
         assert run([name, str(folder), *options]) == 0
     project = coe.open(folder)
@@ -123,8 +123,9 @@ def test_all_output_says_differs_and_claims_no_accuracy(folder, capsys, monkeypa
     page = re.sub(r"<style.*?</style>|<[^>]*>", " ", render_html(report), flags=re.DOTALL)
     said = "\n".join([capsys.readouterr().out, str(project.front()), str(plan.cascade), render_text(report), page])
     assert re.search(
-        r"Differs from large on \d\.\d% of the held-out rows\. Certified: at most 2% of queries differ", said
+        r"differs +\d\.\d% from large +measured on held-out rows\nCertified: at most 2% of queries differ", said
     )
+    assert re.match(r"Differs from large on \d\.\d% of the held-out rows\. Certified: ", project.check().accuracy())
     assert re.search(r"Agreement with large, by the class that it predicts: .*'alarm' \d+\.\d% of \d+", said)
     assert not re.findall(r".*(?:[Aa]ccura|\bright\b).*", said)
     facts = project.check().as_dict()
