@@ -57,9 +57,13 @@ SETTINGS = {
 }
 
 
-def node_group(labels: Mapping[str, str], *, cpus=1, gpus=0, min_workers=0, max_workers=0) -> dict:
-    """Return an entry of `available_node_types`, as in a file for `ray up`."""
-    resources = {"CPU": cpus, **({"GPU": gpus} if gpus else {})}
+def node_group(labels: Mapping[str, str], *, cpus=1, gpus=0, memory_gib=0, min_workers=0, max_workers=0) -> dict:
+    """Return an entry of `available_node_types`, as in a file for `ray up`.
+
+    The autoscaler adds no node for a replica that reserves memory, unless the group declares its memory.
+    """
+    optional = {"GPU": gpus, "memory": memory_gib * 2**30}
+    resources = {"CPU": cpus} | {name: amount for name, amount in optional.items() if amount}
     return {"resources": resources, "labels": dict(labels), "min_workers": min_workers, "max_workers": max_workers}
 
 

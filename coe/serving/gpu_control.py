@@ -3,7 +3,7 @@
 from __future__ import annotations
 
 import asyncio
-from collections.abc import AsyncIterator, Sequence
+from collections.abc import AsyncIterator, Mapping, Sequence
 from contextlib import asynccontextmanager
 from typing import Any
 
@@ -61,7 +61,7 @@ class GpuControl:
         rivals = [gap for gap in gaps if target and gap.node_id == target.node_id and gap.has_room(target.free)]
         filled = [*gaps, target] if target and rivals else gaps
 
-        actors = await asyncio.to_thread(lambda: [_start_placeholder(gap) for gap in filled])
+        actors = await asyncio.to_thread(lambda: [_fill(gap) for gap in filled])
         try:
             async with asyncio.timeout(START_S):
                 gpu_ids = await asyncio.gather(*(actor.gpu_id.remote() for actor in actors))
@@ -72,6 +72,15 @@ class GpuControl:
             yield
         finally:
             await asyncio.to_thread(lambda: [ray.kill(actor) for actor in actors])
+
+    @asynccontextmanager
+    async def request_node(self, share: float, selector: Mapping[str, str]) -> AsyncIterator[None]:
+        """Keep an actor waiting for a share of a GPU, so that the autoscaler adds a node with these labels."""
+        actor = await asyncio.to_thread(_start_placeholder, num_gpus=share, label_selector=dict(selector))
+        try:
+            yield
+        finally:
+            await asyncio.to_thread(ray.kill, actor)
 
     async def migrate(self, deployment: str, replica: str) -> None:
         """Start a successor for a replica, which stops once that runs."""
@@ -94,15 +103,15 @@ class GpuControl:
         await asyncio.to_thread(private_controller.cancel_compaction)
 
 
-def _start_placeholder(gap: Gpu) -> Any:
+def _fill(gap: Gpu) -> Any:
+    on_node = NodeAffinitySchedulingStrategy(gap.node_id, soft=False)
+    return _start_placeholder(num_gpus=ray_share(gap.free), scheduling_strategy=on_node)
+
+
+def _start_placeholder(**options: Any) -> Any:
     # A local class is pickled by value, so its process imports neither `coe` nor Ray Serve.
     class GpuPlaceholder:
         def gpu_id(self) -> str:
             return ",".join(map(str, ray.get_gpu_ids()))
 
-    options = {
-        "num_cpus": 0,
-        "num_gpus": ray_share(gap.free),
-        "scheduling_strategy": NodeAffinitySchedulingStrategy(gap.node_id, soft=False),
-    }
-    return ray.remote(GpuPlaceholder).options(**options).remote()
+    return ray.remote(GpuPlaceholder).options(num_cpus=0, **options).remote()

@@ -85,6 +85,9 @@ class Control(Protocol):
     def reserve(self, gaps: Sequence[Gpu], target: Gpu | None = None) -> AbstractAsyncContextManager[None]:
         """Return a context in which the free shares of `gaps` are reserved, and that of `target` is not."""
 
+    def request_node(self, share: float, selector: Mapping[str, str]) -> AbstractAsyncContextManager[None]:
+        """Return a context in which the autoscaler sees the demand of a replica with this share and label selector."""
+
     async def migrate(self, deployment: str, replica: str) -> None:
         """Start a successor for a replica, which stops once that runs."""
 
@@ -188,6 +191,8 @@ class GpuPacking:
 
         if moves:
             await self._move(moves[0], gpus, usage, deployment)
+        elif moves is None:
+            await self._grow(gaps, usage, deployment)
         else:
             await self._redirect(gaps, usage, deployment)
         return True
@@ -213,12 +218,27 @@ class GpuPacking:
         return True
 
     async def _redirect(self, gaps: Sequence[Gpu], usage: GpuUsage, deployment: str) -> None:
-        """Send a pending replica to a node that has room for it, or make the autoscaler add one."""
+        """Send a pending replica to a node that has room for it."""
         log.warning("reserving GPU shares that are too small for %s, so that Ray finds it another node", deployment)
 
         # A replica that becomes pending meanwhile may need these gaps.
         async with self._control.reserve(gaps):
             await self._wait_until(lambda now: now.is_growing or now.pending != usage.pending)
+
+    async def _grow(self, gaps: Sequence[Gpu], usage: GpuUsage, deployment: str) -> None:
+        """Make the autoscaler add a node for a pending replica.
+
+        Ray Serve has assigned the replica to the node with the gaps, and Ray hides such demand from the autoscaler.
+        """
+        log.warning("requesting a node for %s, because no GPU has room for it", deployment)
+        share = _gpu_share(usage.application["deployments"][deployment])
+        selector = deployment_states(usage.application)[deployment].selector
+
+        def has_changed(now: GpuUsage) -> bool:
+            return now.is_growing or len(now.nodes) > len(usage.nodes) or now.pending != usage.pending
+
+        async with self._control.reserve(gaps), self._control.request_node(share, selector):
+            await self._wait_until(has_changed)
 
     async def _move(self, move: Move, gpus: Sequence[Gpu], usage: GpuUsage, deployment: str) -> None:
         """Start a replica's successor on another GPU."""

@@ -27,7 +27,7 @@ if ON_GPU:
     time.sleep({load_s})
     assert {version} >= 0, "these weights are broken"
     with open({log!r}, "a") as log:
-        print({name!r}, {version}, began_s, time.time(), file=log)
+        log.write(f"{name} {version} {{began_s}} {{time.time()}}\\n")  # Ray Serve may replace `print`
 
 def predict(rows):
     """The first column is the class. A small model is unsure, and wrong, where the second is 1."""

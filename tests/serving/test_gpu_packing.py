@@ -122,6 +122,14 @@ class Cluster:
         yield
         self.reserved -= reserved
 
+    @asynccontextmanager
+    async def request_node(self, share, _selector):
+        """The autoscaler adds a node only if the demand exceeds the sum of each node's gaps."""
+        self.record("request node")
+        if all(sum(self.gaps(node)) < share for node in self.layout):
+            self.layout["added"] = [[], []]
+        yield
+
     async def migrate(self, _deployment, replica):
         self.record("migrate")
         self.replicas[replica].state = "PENDING_MIGRATION"
@@ -183,11 +191,14 @@ def test_a_replica_serves_until_its_successor_runs():
     assert cluster.fewest == cluster.at_start
 
 
-def test_a_replica_that_waits_at_a_node_with_two_small_gaps_starts_on_another():
-    cluster = Cluster({"first": [[0.625], [0.625]], "second": [[], []]}, pending=[0.625, 0.625]).run()
+@pytest.mark.parametrize("can_grow", [False, True])
+def test_a_replica_that_waits_at_a_node_with_two_small_gaps_starts_on_another(can_grow):
+    layout = {"first": [[0.625], [0.625]], "second": [[], []]}
+    cluster = Cluster(layout, pending=[0.625, 0.625], can_grow=can_grow).run()
 
     assert cluster.is_complete
     assert not cluster.times_s("migrate")
+    assert not cluster.times_s("request node")
 
 
 @pytest.mark.parametrize("seed", range(12))
@@ -207,6 +218,8 @@ def test_the_autoscaler_is_shown_that_no_node_has_room(can_grow):
     cluster = Cluster({"node": [[0.625], [0.625]]}, pending=[0.625], can_grow=can_grow).run()
 
     assert bool(cluster.times_s("reserve")) == can_grow
+    assert len(cluster.times_s("request node")) == can_grow
+    assert cluster.is_complete == can_grow
 
 
 def test_an_impossible_compaction_is_canceled_and_the_packing_goes_on():

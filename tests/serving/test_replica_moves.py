@@ -102,8 +102,8 @@ def test_the_autoscaler_adds_a_server_although_the_gaps_add_up_to_a_share(tmp_pa
     folder = write_project(tmp_path / "shop", ["small"], gpus=2, nodes=2, placement=placement, service=service)
 
     labels = {"ray.io/accelerator-type": "T4", "coe.dev/node-type": "box"}
-    workers = {"box": node_group(labels, cpus=8, gpus=2, max_workers=1)}
-    with autoscaling_cluster(workers, head=node_group(labels, cpus=8, gpus=2)) as cluster:
+    workers = {"box": node_group(labels, cpus=8, gpus=2, memory_gib=16, max_workers=1)}
+    with autoscaling_cluster(workers, head=node_group(labels, cpus=8, gpus=2), idle_s=60) as cluster:
         cluster.output(*SERVE_RUN, "wait_for_nodes=true", cwd=folder)
         assert len(cluster.workers()) == 1
 
