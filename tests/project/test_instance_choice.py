@@ -67,6 +67,19 @@ def test_the_named_type_saves_what_was_estimated_and_the_cloud_costs_no_more(ope
     assert "Unused GPU" not in str(cloud.check())
 
 
+def test_an_autoscaled_project_is_advised_of_a_type_that_can_shrink_with_the_load(open_with):
+    """One e2-standard-8 has the lowest invoice at the peak, but costs more over a day than the listed type."""
+    project = open_with(
+        machines=[{"gcp/e2-standard-2": 0.09}],
+        timings={"small": {"core": {1: "0.03 ms"}}, "large": {"core": {1: "20 ms"}}},
+        promise=PROMISE | {"load": {"mean": "300/s", "peak": "600/s"}},
+        service={"scaling": True},
+    )
+    check = project.check()
+
+    assert check.cheaper_types.usd_per_month < 0.9 * coe.monthly(check.plan).usd
+
+
 @pytest.mark.parametrize("instance_type", ["aws/g6.xlarge", "gcp/g2-standard-4"])
 def test_spot_without_a_price_gives_an_entry_that_lowers_the_rent(open_with, instance_type):
     before = open_with(machines=[instance_type], promise=PROMISE | {"spot": 0.7}).check()

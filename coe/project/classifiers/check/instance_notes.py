@@ -122,7 +122,8 @@ class _TypeSearch:
 
     def _shortlist(self, unlisted: Sequence[Offer]) -> list[Offer]:
         """Return the unlisted types of a cheap fleet for the peak, with the largest rent first."""
-        request = self._request_with(unlisted).within_budget(self.plan.cost.usd_per_hour_allocation)
+        # Disks and addresses would favor a few large nodes, which cannot shrink with the load.
+        request = self._request_with(unlisted).for_lowest_rent().within_budget(self.plan.cost.usd_per_hour_allocation)
 
         # A plan beyond the latency bound may have rivals that only a simulation accepts.
         if self.plan.backlog_s:
