@@ -72,6 +72,19 @@ def test_check_and_every_replica_compare_with_the_pipeline(tmp_path: Path, monke
         project(tmp_path, "other: m").check()
 
 
+def test_a_comparison_with_the_pipeline_outlasts_an_upgrade(tmp_path: Path, monkeypatch: pytest.MonkeyPatch) -> None:
+    labelled(tmp_path)
+    opened = project(tmp_path, "m: m")
+    pool = opened.stages.inputs.pool
+    opened.predictions()
+    before = hub_models.pipeline_comparisons(opened, pool)
+
+    monkeypatch.setattr("coe.project.cache.release_id", lambda: "the next release")
+
+    assert "m matches its pipeline" in before[0]
+    assert hub_models.pipeline_comparisons(opened, pool) == before
+
+
 @pytest.mark.parametrize("labels", [("LABEL_0", "LABEL_1", "LABEL_2"), NAMES], ids=["numbers", "names"])
 def test_permuted_labels_are_rejected_with_a_working_remedy(tmp_path: Path, labels: Any) -> None:
     """Names in a wrong order: https://github.com/yya518/FinBERT/issues/17."""

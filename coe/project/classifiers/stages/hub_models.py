@@ -109,7 +109,7 @@ def compare_or_warn(project: ProjectFolder, pool: Pool, data: DataSet) -> None:
     """
     for member in pool.members:
         is_users = member.runner == RUNNER and member.name in project.file.models
-        if is_users and not (_record(project, "compared", member) or _record(project, "mismatched", member)):
+        if is_users and not _is_compared(project, member):
             try:
                 _compare(project, pool, [member], data, WARNING_ROWS)
             except InvalidInput as error:  # if the model itself is invalid, running it raises the same error
@@ -118,12 +118,12 @@ def compare_or_warn(project: ProjectFolder, pool: Pool, data: DataSet) -> None:
 
 def pipeline_comparisons(project: ProjectFolder, pool: Pool) -> tuple[str, ...]:
     """Return a sentence for each model whose current version matches its pipeline."""
-    return tuple(filter(None, (_record(project, "compared", member) for member in pool.members)))
+    return tuple(filter(None, (_latest_record(project, "compared", member) for member in pool.members)))
 
 
 def pipeline_warnings(project: ProjectFolder, pool: Pool) -> tuple[str, ...]:
     """Return a sentence for each model in which `compare_or_warn` found a difference."""
-    return tuple(filter(None, (_record(project, "mismatched", member) for member in pool.members)))
+    return tuple(filter(None, (_latest_record(project, "mismatched", member) for member in pool.members)))
 
 
 def _compare(project: ProjectFolder, pool: Pool, members: Sequence[Member], data: DataSet, rows: int) -> None:
@@ -136,13 +136,24 @@ def _compare(project: ProjectFolder, pool: Pool, members: Sequence[Member], data
         project.cache.store_text(*_record_key(project, "compared", member), f"{member.name} {results[member.name]}.")
 
 
-def _record(project: ProjectFolder, kind: str, member: Member) -> str:
+def _is_compared(project: ProjectFolder, member: Member) -> bool:
+    """Return whether this release has compared a model, with either result."""
+    return bool(_record(project, "compared", member) or _record(project, "mismatched", member))
+
+
+def _latest_record(project: ProjectFolder, kind: str, member: Member) -> str:
+    """Return this release's result, or else an earlier one's: a model whose outputs are kept is not compared again."""
+    return _record(project, kind, member, survives_upgrade=not _is_compared(project, member))
+
+
+def _record(project: ProjectFolder, kind: str, member: Member, *, survives_upgrade: bool = False) -> str:
     """Return the stored result of a comparison of this version of a model, or an empty string."""
     if member.runner != RUNNER:
         return ""
 
     name, inputs = _record_key(project, kind, member)
-    return files.read_text(project.cache.path(name)) if project.cache.is_fresh(name, inputs) else ""
+    is_fresh = project.cache.is_fresh(name, inputs, survives_upgrade=survives_upgrade)
+    return files.read_text(project.cache.path(name)) if is_fresh else ""
 
 
 def _record_key(project: ProjectFolder, kind: str, member: Member) -> tuple[str, dict[str, str]]:
