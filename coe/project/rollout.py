@@ -216,8 +216,10 @@ def travelling(project: ProjectFolder, named: list[Any], *others: str | Path) ->
     skips_other_models = project.file.service.strict_uploads and not project.file.routes
     models = list(project.file.models.values()) if skips_other_models else []
     found = contents(project.folder, named, skipped, project.list_data().upload_rule, models)
+    if not project.file.service.ledger.history_rows:
+        return found
 
-    # No model reads a student's training record, and every new one would restart all models that have code.
+    # Each retraining writes a new record of the student's training, which would restart all models that have code.
     return replace(found, others=tuple(path for path in found.others if path.parts[0] != STUDENTS))
 
 

@@ -359,11 +359,14 @@ def test_a_gateway_has_no_releases(tmp_path):
     assert "applies to classifiers" in attempt(tmp_path, "up", "--rollback").error
 
 
-def test_a_students_training_record_is_no_part_of_a_release(shop):
+@pytest.mark.parametrize("history_rows", [0, 1000])
+def test_a_students_training_record_is_left_out_only_with_retraining(shop, history_rows):
+    edit(shop, service={"ledger": {"input_rows": 100, "history_rows": history_rows}})
     (shop / "coe-students/mlp").mkdir(parents=True)
     for name in ("model.skops", "student.json"):
         (shop / "coe-students/mlp" / name).write_text("{}")
 
     contents = rollout.travelling(coe.open(shop), ["coe-students/mlp/model.skops", "score_models:large"])
 
-    assert [path.name for path in contents.travelling] == ["model.skops", MODELS]
+    record = [] if history_rows else ["student.json"]
+    assert sorted(path.name for path in contents.travelling) == ["model.skops", MODELS, *record]
