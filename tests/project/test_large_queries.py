@@ -81,7 +81,7 @@ def test_preprocessing_is_named_only_if_it_needs_more_nodes(decoding_s: float, i
     )
     request = plan_case.request_for(plan, factories.table(), profiles, prices)
 
-    warnings = [note for note in bottleneck_notes(plan, request) if isinstance(note, str)]
+    warnings = [note for note in bottleneck_notes(plan, request) if note.severity == "warning"]
     assert [warning.partition(":")[0] for warning in warnings] == ["Preprocessing sets the bill"] * is_named
 
 
