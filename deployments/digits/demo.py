@@ -18,7 +18,6 @@ from pathlib import Path
 
 import coe
 from coe.cli.console import quiet_solver
-from coe.cost.model import HOURS_PER_MONTH, SECONDS_PER_HOUR
 from coe.deploy.profile import device_clock
 from coe.members.base import make_runner
 from coe.members.devices import local_hardware
@@ -29,14 +28,13 @@ from coe.project.classifiers import bills
 from coe.project.classifiers.serve import bench
 from coe.project.opening import kind_of
 from coe.report import formatting
-from coe.report.money import dollars
 from coe.report.types import Report
 from coe.report.views.html import render_html
 from coe.report.views.plots import report_plots
+from coe.report.views.summary_text import WIDTH, cost_table, summary_lines
 from coe.storage import files
 
 HERE = Path(__file__).parent
-WIDTH = 80
 BATCH = 64
 LEDGER_S = 1.5
 """The router writes its ledger once a second."""
@@ -105,36 +103,26 @@ def on_own_gpu(project: coe.Project, card: str) -> str:
     )
 
 
-def rent_by_node_type(plan: coe.Plan, report: Report) -> list[str]:
-    """Return a line for each node type, with its models and the monthly rent at the rate that the report billed."""
-    lines = []
-    for row in sorted(report.nodes, key=lambda row: row.usd_per_hour):
-        usd_per_month = HOURS_PER_MONTH * SECONDS_PER_HOUR * row.usd / report.window.seconds
-        models = ", ".join(placement.label for placement in plan.placements if placement.node_type == row.node_type)
-        device = row.accelerator if plan.offer(row.node_type).accelerators_per_node else "CPU"
-        lines.append(f"{row.planned} x {device:<4} {dollars(usd_per_month):>6} a month  {models}")
-    return lines
-
-
 def screen(
     project: coe.Project, report: Report, by_hand: str, page: Path, url: str, own: list[str], *, kept_up: bool
 ) -> str:
     """The text that the demo prints at its end, in 80 columns and on one screen."""
-    check, latency, served = project.check(), report.latency, report.served
-    assert report.month is not None
+    summary = project.check().summary
+    latency = report.latency
     assert latency is not None
-    right = next(row for row in report.accuracy if row.role == "cascade").accuracy
+    assert report.month is not None
+    assert report.summary is not None
+
     verdict = "All requirements were met." if not report.missed else f"Not met: {'; '.join(report.missed)}."
     paragraphs = [
         f"{report.month.sentence} The nodes are simulated, and the models' timings and memory sizes are made up.",
-        check.tiers(cards=True),
-        rent_by_node_type(check.plan, report),
-        check.accuracy(),
-        f"Served over HTTP: {served.answered:,} of {served.requests:,} held-out digits, accuracy {right:.1%}; "
+        [*summary_lines(summary), *textwrap.wrap(summary.guarantee, WIDTH)],
+        cost_table(report.summary),
+        f"Served over HTTP: {report.served.answered:,} of {report.served.requests:,} held-out digits, "
         f"{latency.quantile:.0%} within {formatting.seconds(latency.observed_s)} (SLO: "
         f"{formatting.seconds(latency.promised_s)}). {verdict}",
         *own,
-        f"With a GPU for each network (placement.yaml): {by_hand}",
+        f"Adding placement.yaml gives each network its own GPU. {by_hand}",
         [
             f"Dashboard   {url}/" + ("" if kept_up else "   (make serve keeps it running)"),
             f"Report      {os.path.relpath(page)}",
