@@ -1,59 +1,67 @@
-"""Run the demo, and renew the excerpts and the screenshot that show it.
+"""Run a demo, and renew the excerpts and the picture that show it.
 
     python -m docs.front_page
+    python -m docs.front_page zero-shot [--sentences FOLDER]
 
-This writes the output of `make demo` into its folder's README, and its report into cost-reports.md.
-With Chromium installed, it also takes the screenshot service-page.png. It starts Ray, so run it on an idle machine.
+The first command writes the output of `make demo` into its folder's README. With Chromium installed, it also takes the
+screenshot service-page.png. The second runs `make demo-zero-shot`, writes its output into its folder's README and the
+main one, and draws cascade.svg. Both start Ray, so run them on an idle machine.
 """
 
 from __future__ import annotations
 
-import contextlib
+import argparse
 import re
 import shutil
 import subprocess
 import sys
 import time
+from collections.abc import Sequence
 from pathlib import Path
 
-from docs.examples import DOCS, run_command, update_output
+from benchmarks.diagram.picture import draw
+from docs.examples import DOCS, update_output
 
 ROOT = DOCS.parent
-PROJECT = ROOT / "deployments" / "digits"
-README = PROJECT / "README.md"
-COST_REPORTS = DOCS / "cost-reports.md"
+README = ROOT / "README.md"
+DIGITS = ROOT / "deployments" / "digits"
+DIGITS_README = DIGITS / "README.md"
+ZERO_SHOT = ROOT / "deployments" / "zero-shot"
+ZERO_SHOT_README = ZERO_SHOT / "README.md"
 SCREENSHOT = DOCS / "service-page.png"
+PICTURE = DOCS / "cascade.svg"
 
 DEMO_COMMAND = "make demo"
-REPORT_COMMAND = "coe report deployments/digits --bench"
-WINDOW = "1085,604"
+WINDOW = "1085,760"
 TRAFFIC_S = 15
 """How long the simulated service runs before its screenshot."""
+COMMAND_AND_OUTPUT = re.compile(r"^\$ (.*)\n((?:(?!\$ |```).*\n)*)", flags=re.MULTILINE)
 
 
-def _find_output(text: str, command: str) -> re.Match[str]:
-    block = re.search(rf"^```console\n\$ {re.escape(command)}\n(.*?)^```$", text, flags=re.MULTILINE | re.DOTALL)
-    if block is None:
-        raise ValueError(f"no console block shows `{command}`")
-    return block
+def shown_outputs(page: Path) -> dict[str, str]:
+    """Return the output that a page shows below each command of its console blocks."""
+    return dict(COMMAND_AND_OUTPUT.findall(page.read_text(encoding="utf-8")))
 
 
-def shown_output(page: Path, command: str) -> str:
-    """Return the output that a page shows below a command."""
-    return _find_output(page.read_text(encoding="utf-8"), command)[1]
+def write_outputs(page: Path, printed: dict[str, str]) -> None:
+    """Replace the output that a page shows below each command, and keep its omissions."""
+
+    def updated(match: re.Match[str]) -> str:
+        command, shown = match.groups()
+        return f"$ {command}\n{update_output(shown, printed[command])}" if shown else match[0]
+
+    page.write_text(COMMAND_AND_OUTPUT.sub(updated, page.read_text(encoding="utf-8")), encoding="utf-8")
 
 
-def write_output(page: Path, command: str, printed: str) -> None:
-    """Replace the output that a page shows below a command, and keep its omissions."""
-    text = page.read_text(encoding="utf-8")
-    block = _find_output(text, command)
-    updated = text[: block.start(1)] + update_output(block[1], printed) + text[block.end(1) :]
-    page.write_text(updated, encoding="utf-8")
+def run_demo(folder: Path, options: Sequence[str] = ()) -> str:
+    """Run an example's demo, and return its output."""
+    command = [sys.executable, str(folder / "demo.py"), *options]
+    return subprocess.run(command, stdout=subprocess.PIPE, text=True, check=True).stdout
 
 
 def take_screenshot(chromium: str) -> None:
     """Simulate the demo's service, and save a screenshot of its dashboard."""
-    command = [sys.executable, "-u", "-m", "coe", "simulate", str(PROJECT), "--page"]
+    command = [sys.executable, "-u", "-m", "coe", "simulate", str(DIGITS), "--page"]
     with subprocess.Popen(command, stdout=subprocess.PIPE, stderr=subprocess.STDOUT, text=True) as service:
         assert service.stdout is not None
         try:
@@ -68,18 +76,37 @@ def take_screenshot(chromium: str) -> None:
             service.terminate()
 
 
-def main() -> None:
-    """Renew everything."""
-    demo = subprocess.run([sys.executable, PROJECT / "demo.py"], stdout=subprocess.PIPE, text=True, check=True)
-    write_output(README, DEMO_COMMAND, demo.stdout)
-
-    with contextlib.chdir(ROOT):
-        write_output(COST_REPORTS, REPORT_COMMAND, run_command(REPORT_COMMAND))
+def renew_digits() -> None:
+    """Renew the output of `make demo`, and the screenshot of its dashboard."""
+    write_outputs(DIGITS_README, {DEMO_COMMAND: run_demo(DIGITS)})
 
     if chromium := shutil.which("chromium"):
         take_screenshot(chromium)
     else:
         print(f"{SCREENSHOT.name} is unchanged, because chromium is not installed")
+
+
+def renew_zero_shot(sentences: str | None) -> None:
+    """Renew the outputs and the picture of the README's example."""
+    session = run_demo(ZERO_SHOT, ["--sentences", sentences] if sentences else [])
+    print(session)
+
+    for page in (README, ZERO_SHOT_README):
+        write_outputs(page, dict(COMMAND_AND_OUTPUT.findall(session)))
+    draw(ZERO_SHOT, PICTURE)
+
+
+def main() -> None:
+    """Renew what shows one of the demos."""
+    parser = argparse.ArgumentParser(description=__doc__, formatter_class=argparse.RawDescriptionHelpFormatter)
+    parser.add_argument("demo", nargs="?", choices=["digits", "zero-shot"], default="digits")
+    parser.add_argument("--sentences", help="for zero-shot: a folder with the data set, instead of the download")
+    args = parser.parse_args()
+
+    if args.demo == "digits":
+        renew_digits()
+    else:
+        renew_zero_shot(args.sentences)
 
 
 if __name__ == "__main__":

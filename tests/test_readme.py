@@ -1,12 +1,15 @@
-"""The README repeats only what the demo's project and the benchmarks page say."""
+"""The README repeats only what its example and the benchmarks page say."""
 
 from __future__ import annotations
 
 import re
+import runpy
 from pathlib import Path
 
 import pytest
-import yaml
+
+from docs.examples import is_current
+from docs.front_page import PICTURE, ZERO_SHOT, ZERO_SHOT_README, shown_outputs
 
 ROOT = Path(__file__).parents[1]
 README = (ROOT / "README.md").read_text(encoding="utf-8")
@@ -27,35 +30,74 @@ def benchmark_sections() -> dict[str, str]:
     return dict(zip(anchors, parts[1::2], strict=True))
 
 
-@pytest.mark.parametrize("row", result_rows(), ids=lambda row: row.partition("]")[0].partition("[")[2])
-def test_each_result_is_one_figure_of_the_section_that_it_links_to(row: str) -> None:
+def linked_section(row: str) -> str:
     (anchor,) = re.findall(r"docs/benchmarks\.md#([\w-]+)", row)
+    return benchmark_sections()[anchor]
+
+
+def amounts(text: str) -> set[str]:
+    return set(re.findall(r"\$\d[\d,.]*\d", text))
+
+
+each_row = pytest.mark.parametrize("row", result_rows(), ids=lambda row: row.partition("]")[0].partition("[")[2])
+
+
+@each_row
+def test_each_result_and_its_range_are_those_of_the_section_that_it_links_to(row: str) -> None:
     figure = row.split("|")[2].strip()
 
-    assert re.fullmatch(r"\*\*\d+%\*\*", figure)
-    assert figure in benchmark_sections()[anchor]
+    assert re.fullmatch(r"\*\*[\d–]+%\*\*( \(\d+–\d+%\))?", figure)
+    assert figure in linked_section(row)
 
 
-def example(number: int) -> dict:
-    return yaml.safe_load(re.findall(r"```yaml\n(.*?)```", README, flags=re.DOTALL)[number])
+@each_row
+def test_each_result_is_of_the_release_that_the_readme_names(row: str) -> None:
+    (release,) = re.findall(r"figures are of release (\d+\.\d+\.\d+)", README)
+
+    assert f"\nFigures are of release {release}, unless" in BENCHMARKS
+    assert set(re.findall(r"[Rr]elease (\d+\.\d+\.\d+)", linked_section(row))) <= {release}
 
 
-def test_the_first_example_is_the_zero_shot_project() -> None:
-    project = yaml.safe_load((ROOT / "deployments/zero-shot/coe.yaml").read_text(encoding="utf-8"))
+def test_the_results_include_a_measurement_and_a_workload_without_a_saving() -> None:
+    shares = [int(share) for row in result_rows() for share in re.findall(r"(\d+)%\*\*", row)]
 
-    assert example(0) == project
-
-
-def test_the_first_picture_has_the_published_dollars() -> None:
-    picture = (ROOT / "docs/cascade.svg").read_text(encoding="utf-8")
-    cascade, baseline = re.findall(r">(\$[\d,]+) a month", picture)
-
-    assert f"{cascade} a month, instead of {baseline}" in README
-    assert f"{cascade} instead of {baseline}" in benchmark_sections()["the-zero-shot-example"]
+    assert max(shares) >= 100
 
 
-def test_the_second_example_is_the_demos_project() -> None:
-    shown = example(1)
-    project = yaml.safe_load((ROOT / "deployments/digits/coe.yaml").read_text(encoding="utf-8"))
+def test_the_example_is_the_zero_shot_project() -> None:
+    (example,) = re.findall(r"```yaml\n(.*?)```", README, flags=re.DOTALL)
 
-    assert shown == {key: value for key, value in project.items() if key not in ("timings", "memory_gib")}
+    assert example == (ZERO_SHOT / "coe.yaml").read_text(encoding="utf-8")
+
+
+def test_the_commands_are_those_that_the_examples_demo_runs() -> None:
+    demo = runpy.run_path(str(ZERO_SHOT / "demo.py"))
+    commands = [demo[name] for name in ("CHECK", "SERVE", "REQUEST", "BENCH", "REPORT")]
+
+    assert list(shown_outputs(ROOT / "README.md")) == commands
+    assert list(shown_outputs(ZERO_SHOT_README)) == commands
+
+
+def test_the_outputs_are_excerpts_of_the_examples_recorded_run() -> None:
+    recorded = shown_outputs(ZERO_SHOT_README)
+    shown = {command: output for command, output in shown_outputs(ROOT / "README.md").items() if output}
+
+    assert shown
+    for command, output in shown.items():
+        assert is_current(output, recorded[command]), "run: python -m docs.front_page zero-shot"
+
+
+def test_the_picture_and_the_text_around_it_have_the_examples_figures() -> None:
+    picture = PICTURE.read_text(encoding="utf-8")
+    first_screen = README.partition("\n## ")[0]
+    check = shown_outputs(ZERO_SHOT_README)["coe check"]
+
+    headline = re.findall(r"<title>(.*)</title>", picture)[0]
+    (answered,) = re.findall(r">(\d+%) answered<", picture)
+    (escalated,) = re.findall(r">(\d+%) escalate<", picture)
+
+    assert check.startswith(headline)
+    assert f"{escalated} of the queries reach" in check
+    assert f"answer {answered} of the queries" in first_screen
+    assert amounts(first_screen) <= amounts(check)
+    assert amounts(first_screen) == amounts(benchmark_sections()["the-zero-shot-example"])

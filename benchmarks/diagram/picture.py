@@ -1,9 +1,8 @@
-"""Draw the README's diagram from a project: the share of queries per tier, the instance types, and the monthly cost.
+"""Draw the README's diagram from a project's plan: the tiers, their hardware, and the monthly rent of each type.
 
     python -m benchmarks.diagram.picture FOLDER -o docs/cascade.svg
 
-FOLDER holds a coe.yaml. After `coe up` and `coe bench`, shares and dollars are metered; before that, they come from the
-plan.
+FOLDER holds a coe.yaml, whose plan must have a fixed fleet.
 """
 
 from __future__ import annotations
@@ -13,9 +12,21 @@ from pathlib import Path
 
 import coe
 from benchmarks.diagram.overview import overview
-from coe.project.on_cluster import LEDGER
-from coe.report.money import monthly
+from coe.report.summary import guarantee_text
 from coe.storage import files
+
+
+def draw(folder: Path, out: Path) -> None:
+    """Write the picture of a project's plan, with notes on its certificate and on what `coe.yaml` prescribes."""
+    project = coe.open(folder)
+    plan = project.plan()
+
+    written = [key for key in ("cascade", "placement") if getattr(project.file, key)]
+    basis = "The dollars are estimates, at list prices."
+    if written:
+        basis += f" coe.yaml specifies the {' and the '.join(written)}."
+
+    files.write_text(out, overview(plan, coe.monthly(plan), [guarantee_text(plan), basis]))
 
 
 def main() -> None:
@@ -24,12 +35,8 @@ def main() -> None:
     parser.add_argument("folder", type=Path)
     parser.add_argument("-o", "--out", type=Path, default=Path("docs/cascade.svg"))
     args = parser.parse_args()
-    project = coe.open(args.folder)
-    plan, month, reach = project.plan(), None, None
-    if project.cache.path(LEDGER).is_dir():
-        report = project.report()
-        month, reach = report.month, [tier.reach or 0.0 for tier in report.tiers]
-    files.write_text(args.out, overview(plan, month or monthly(plan), reach))
+
+    draw(args.folder, args.out)
     print(f"wrote {args.out}")
 
 

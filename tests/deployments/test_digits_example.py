@@ -15,8 +15,9 @@ from benchmarks.diagram.overview import overview
 from coe.deploy.local_cluster import ClusterState, NodeProcess
 from coe.project.classifiers.serve.deployment import _planned_nodes
 from coe.project.rollout import _lacks
+from coe.report.views.summary_text import summary_lines
 from docs import front_page
-from docs.examples import is_current, run_command
+from docs.examples import is_current
 
 pytestmark = pytest.mark.serving
 
@@ -49,23 +50,23 @@ def test_the_demo_prints_one_screen_and_keeps_its_promises(demo: subprocess.Comp
     """Of accuracy always; of latency where the other tests leave the machine time for it, else the screen says so."""
     text = " ".join(demo.stdout.split())
     if demo.returncode == MISSED:
-        assert re.search(r"Not met: latency: target [^;]*\. With a GPU for each", text), text
+        assert re.search(r"Not met: latency: target [^;]*\. Adding placement", text), text
     else:
         assert demo.returncode == 0, demo.stderr[-4000:] + demo.stdout[-2000:]
         assert "All requirements were met." in text
     lines = demo.stdout.splitlines()
     assert "a month saved" in demo.stdout
-    assert "if they agree" in demo.stdout
+    assert "if all agree" in demo.stdout
     assert re.search(r"Your placement: \$1,426 a month\. Cheapest: \$1,042, with", text)
-    assert re.search(r"1 x CPU \S+ a month logistic 1 x T4 \S+ a month recurrent 1 x L4 \S+ a month conv, large", text)
-    assert len(lines) <= 25
+    assert re.search(r"\(T4\) \S+ recurrent 1 x g6.xlarge \(L4\) \S+ conv, large 1 x m6i.large \S+ logistic", text)
+    assert len(lines) <= 30
     assert max(map(len, lines)) <= 80
     assert "<svg" in (EXAMPLE / ".coe/report.html").read_text()
 
 
 def test_the_readme_shows_the_output_of_the_demo(demo: subprocess.CompletedProcess[str]) -> None:
     """Percentages depend on the machine that trained the models. Dollars do not."""
-    shown = front_page.shown_output(front_page.README, front_page.DEMO_COMMAND)
+    shown = front_page.shown_outputs(front_page.DIGITS_README)[front_page.DEMO_COMMAND]
 
     assert is_current(shown, demo.stdout, varies=True), RENEW
     assert amounts(shown) <= amounts(demo.stdout), RENEW
@@ -79,16 +80,8 @@ def test_a_plans_picture_has_the_billed_dollars(demo: subprocess.CompletedProces
     assert shown <= amounts(demo.stdout)
 
 
-@pytest.mark.usefixtures("project")
-def test_the_guide_shows_the_report_of_the_demo(monkeypatch: pytest.MonkeyPatch) -> None:
-    monkeypatch.chdir(front_page.ROOT)
-    shown = front_page.shown_output(front_page.COST_REPORTS, front_page.REPORT_COMMAND)
-    printed = run_command(front_page.REPORT_COMMAND)
-
-    # A busy machine can miss the latency SLO, which changes that part of the report.
-    for excerpt in shown.split("...\n"):
-        if "Guarantees and SLOs" not in excerpt:
-            assert is_current(f"...\n{excerpt}...\n", printed, varies=True), RENEW
+def test_the_demo_shows_the_summary_of_coe_check(demo: subprocess.CompletedProcess[str], project: coe.Project) -> None:
+    assert "\n".join(summary_lines(project.check().summary)) in demo.stdout
 
 
 def test_three_small_models_answer_where_they_agree_and_the_large_one_elsewhere(project: coe.Project) -> None:

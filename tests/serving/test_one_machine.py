@@ -52,8 +52,8 @@ print(json.dumps(ray.cluster_resources()["GPU"] - ray.available_resources().get(
 """
 
 
-def write_readme_project(folder):
-    """Write the models of the README's coe.yaml, with its networks as ONNX files. Return the file for real GPUs."""
+def write_digits_project(folder):
+    """Write the models of the digits example, with its networks as ONNX files. Return the file for real GPUs."""
     torch = pytest.importorskip("torch", reason="needs torch for the example's networks")
     safetensors = pytest.importorskip("safetensors.torch", reason="needs torch for the example's networks")
     example = ROOT / "deployments" / "digits"
@@ -61,7 +61,8 @@ def write_readme_project(folder):
     networks["write_all"]()
 
     folder.mkdir()
-    file = yaml.safe_load(re.findall(r"```yaml\n(.*?)```", README, flags=re.DOTALL)[1])
+    file = yaml.safe_load((example / "coe.yaml").read_text())
+    del file["timings"], file["memory_gib"]
     for name in ("conv", "recurrent", "large"):
         file["models"][name] = f"{name}.onnx"
         model = networks[name]()
@@ -74,7 +75,7 @@ def write_readme_project(folder):
     for name in ("logistic.skops", "digits.csv"):
         shutil.copy(example / name, folder)
 
-    file["machines"] = yaml.safe_load(re.search(r"# .*(\[aws/.*\])", README)[1])
+    file["machines"] = ["aws/g4dn.xlarge", "aws/g6.xlarge"]
     file["placement"] = {"conv": "T4"}
     file["promise"]["p99"] = "10 s"  # a busy machine must not make the router give up on a vote
     return file
@@ -146,9 +147,9 @@ def assert_answers_as_offline(project, url):
 
 
 @pytest.mark.filterwarnings("ignore")  # those of torch's ONNX exporter
-def test_the_readme_is_served_on_one_gpu_machine_beside_another_application(tmp_path):
+def test_the_readmes_command_serves_on_one_gpu_machine_beside_another_application(tmp_path):
     port, folder = free_port(), tmp_path / "shop"
-    file = write_readme_project(folder)
+    file = write_digits_project(folder)
     (folder / "coe.yaml").write_text(yaml.safe_dump(file | {"service": {"port": port}}))
     project = coe.open(folder)
     planned_gpus = sum(p.share * p.replicas for p in project.plan().placements if not p.on_vcpus)
@@ -163,7 +164,7 @@ def test_the_readme_is_served_on_one_gpu_machine_beside_another_application(tmp_
         assert cluster.settled("hello")["status"] == "RUNNING"
 
         with polling(f"http://127.0.0.1:{port}/hello") as statuses:
-            command = re.search(r"^serve run [^#\n]*", README, flags=re.MULTILINE)[0].split()
+            command = re.search(r"^\$ (serve run .*)", README, flags=re.MULTILINE)[1].split()
             cluster.output(*command, "--non-blocking", cwd=folder)
             answered = assert_answers_as_offline(project, f"http://127.0.0.1:{port}")
             reserved_gpus = json.loads(cluster.output("python", "-c", RESERVATIONS))

@@ -101,7 +101,7 @@ def test_a_newcomer_goes_from_an_empty_folder_to_a_bill(tmp_path: Path) -> None:
         assert "is ready. Dashboard: http://127.0.0.1:" in printed["coe up"]
         assert '"answer":"inside"' in printed[f"curl localhost:{port}/predict"]
         assert re.search(r"accuracy [\d.]+%; latency p50", printed["coe bench"])
-        assert "Cost breakdown" in printed["coe report"]
+        assert re.search(r"^  nodes +a month +for$", printed["coe report"], flags=re.MULTILINE)
         assert ESTIMATED in " ".join(done.stdout.split())
         assert not re.search("starting next to|restarting", done.stderr), "another load restarts nothing"
         state = local_cluster.current(folder / ".coe")
