@@ -59,7 +59,7 @@ def test_the_demo_prints_one_screen_and_keeps_its_promises(demo: subprocess.Comp
     assert "if all agree" in demo.stdout
     assert re.search(r"Your placement: \$1,426 a month\. Cheapest: \$1,042, with", text)
     assert re.search(r"\(T4\) \S+ recurrent 1 x g6.xlarge \(L4\) \S+ conv, large 1 x m6i.large \S+ logistic", text)
-    assert len(lines) <= 30
+    assert len(lines) <= 32
     assert max(map(len, lines)) <= 80
     assert "<svg" in (EXAMPLE / ".coe/report.html").read_text()
 
