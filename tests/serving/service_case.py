@@ -64,9 +64,12 @@ def plan_with_idle_router() -> Plan:
     plan = plan_of(2)
     router, t4, _ = (node.offer for node in fleet().nodes)
     last = plan.placements[-1].model_copy(update={"node_type": "t4"})
+    stats = {"reach": (1.0,), "accepted": (1.0,), "accuracy_accepted": (0.9,), "calls": {last.member: 1.0}}
     return plan.model_copy(
         update={
             "cascade": Cascade(tiers=(Tier(members=(last.member,)),)),
+            "stats": plan.stats.model_copy(update=stats),
+            "tier_latency_s": plan.tier_latency_s[-1:],
             "placements": (last,),
             "offers": (router.model_copy(update={"vcpus": 1}), t4),
             "nodes": tuple(n.model_copy(update={"node_type": n.node_type.replace("box", "t4")}) for n in plan.nodes),
