@@ -265,11 +265,11 @@ def _certified_bound(certificate: Certificate, *, is_label_free: bool) -> str:
 def summary_tiers(plan: Plan, reach: Sequence[float]) -> tuple[SummaryTier, ...]:
     """Return a plan's tiers, with the fraction of the queries that reach each."""
     tiers = []
-    for tier, share in zip(plan.cascade.tiers, reach, strict=True):
+    for number, tier in enumerate(plan.cascade.tiers):
         placements = [p for member in tier.members for p in plan.placements if member in p.members]
         role = _monitoring_role(plan.cascade, tier)
         summary = SummaryTier(
-            reach=share,
+            reach=reach[number],
             models=tier.members,
             answers=role or tier.condition,
             rule=role or tier.condition_with_threshold,
