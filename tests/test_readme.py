@@ -62,6 +62,7 @@ def test_the_results_include_a_measurement_and_a_workload_without_a_saving() -> 
     shares = [int(share) for row in result_rows() for share in re.findall(r"(\d+)%\*\*", row)]
 
     assert max(shares) >= 100
+    assert any("| Measured" in row for row in result_rows())
 
 
 def test_the_example_is_the_zero_shot_project() -> None:
