@@ -7,6 +7,7 @@ import html
 import json
 import random
 import re
+import time
 from types import SimpleNamespace
 
 import numpy as np
@@ -56,7 +57,9 @@ def outputs(request, tmp_path_factory):
         printed = {line: run(folder, *line.split()).stdout for line in ("check", "plan", "plan --details")}
         check = run(folder, "check", "--json").json()
 
-        service = VirtualService(project)
+        # An autoscaled baseline is sized by the minute, so the traffic must not cross into the next one.
+        project.plan()
+        service = VirtualService(project, age_s=3600 + time.time() % 60)
         remember(project.cache, service.router.plan)
         served = service.send(draw_scores(rng, QUERIES, spread))
         live = json.loads(service.router.totals.view().model_dump_json())

@@ -174,7 +174,7 @@ def test_timeout_returns_the_incumbent_with_a_lower_bound() -> None:
 def test_explanation_shows_costs_constraints_and_sources() -> None:
     text = make_plan(table=factories.table(n=4000), reasons=True).explain(factories.profiles())
     for part in (
-        "Proven optimal among 1 candidate cascade.",
+        "No placement of this cascade costs less on these instance types.",
         "on 1 vCPU of a shared t4-node",
         "large alone costs $",
         "accuracy: NOT CERTIFIED",
