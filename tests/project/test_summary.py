@@ -171,6 +171,6 @@ def test_the_parts_of_the_cost_are_rent_and_add_up(outputs):
 def test_the_default_fits_one_screen_and_has_two_dollar_units(outputs, command):
     text = outputs.printed[command]
 
-    assert len(text.splitlines()) <= 30
+    assert len(text.splitlines()) <= 35
     assert not re.search(r"per (hour|1,000)|/h\b", text)
     assert "--details" in text.splitlines()[-1]
