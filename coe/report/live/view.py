@@ -140,7 +140,7 @@ def _replanning(running: RunningTotals, speeds: Sequence[Speed], now_s: float) -
 
 
 class _Findings(NamedTuple):
-    """What holds for all windows."""
+    """The speeds, advice and audits since the start, which all windows share."""
 
     speeds: Sequence[Speed]
     advice: Replanning | None

@@ -1,4 +1,4 @@
-"""What `coe check` has found for classifiers. `note_list.py` and `result.py` put it into words."""
+"""The data behind `coe check` for classifiers. `note_list.py` and `result.py` format it."""
 
 from __future__ import annotations
 
