@@ -1,14 +1,16 @@
 """The names of a cascade's deployments in a Ray Serve application, which may hold several cascades.
 
-A plan calls its deployments `router` and `MODEL@TYPE`. Beside another cascade, they get the project's name as a prefix,
-as in `spam~router`. Ray Serve would otherwise number equal names by their order, so that an update could hand one
-cascade's name to another.
+A plan calls its deployments `router` and `MODEL@TYPE`. With `bind(prefix_names=True)`, they get the project's name as a
+prefix, as in `spam~router`. Ray Serve would otherwise number equal names by their order, so that an update could hand
+one cascade's name to another.
 """
 
 from __future__ import annotations
 
 from collections.abc import Mapping
 from typing import TypeVar
+
+from coe.errors import InvalidInput, Problem
 
 SEPARATOR = "~"
 """Ends a prefix. No project, model or instance type has it in its name."""
@@ -24,6 +26,15 @@ def prefix_of(deployment: str) -> str:
 def planned_name(deployment: str) -> str:
     """Return a name in Ray Serve without its prefix."""
     return deployment.removeprefix(prefix_of(deployment))
+
+
+def name_conflict(deployment: str) -> InvalidInput:
+    """Return the error for an application in which two deployments want the same name."""
+    remedy = (
+        "bind each project once, with a `name` of its own and `bind(prefix_names=True)`; "
+        "for a config file, then run `serve build` again"
+    )
+    return InvalidInput(Problem("application", f"has another deployment named {deployment}", remedy=remedy))
 
 
 def with_prefix(prefix: str, entries: Mapping[str, Entry]) -> dict[str, Entry]:

@@ -18,11 +18,10 @@ import ray
 from ray.serve import Application, Deployment
 from ray.serve.exceptions import RayServeException
 
-from coe.cluster.deployment_names import planned_name, prefix_of
+from coe.cluster.deployment_names import name_conflict, planned_name, prefix_of
 from coe.cluster.keeper import KEEPER
 from coe.deploy import applications, service
 from coe.deploy.blueprint import Blueprint
-from coe.deploy.bound_names import prefix_on_cluster, register_binding
 from coe.deploy.config_updates import rebuild
 from coe.deploy.rolling_update import has_surge, is_bound_router, is_serving, replaces_replicas, update_in_steps
 from coe.errors import Unavailable
@@ -43,23 +42,27 @@ _WORKING = ("HEALTHY", "UPSCALING", "DOWNSCALING")
 Notify = Callable[[str], None]
 
 
-def bound_application(blueprint: Blueprint, notify: Notify) -> Application:
+def bound_application(blueprint: Blueprint, prefix: str, notify: Notify) -> Application:
     """Build a cascade for the user's application, such that deploying that again updates the cascade in steps."""
-    project = blueprint.args.plan.name
-    prefix = prefix_on_cluster(project)
-
     if (name := application_being_built()) is not None:
-        cascade = _prepare_config_update(blueprint, name, prefix, notify)
-    else:
-        call_before_serve_run(partial(_prepare_run, notify=notify))
-        cascade = blueprint.application(is_bound=True, prefix=prefix)
-    return register_binding(cascade, project, prefix)
+        return _prepare_config_update(blueprint, name, prefix, notify)
+
+    call_before_serve_run(partial(_prepare_run, notify=notify))
+    return blueprint.application(is_bound=True, prefix=prefix)
 
 
 def _prepare_run(application: BuiltApplication, notify: Notify) -> None:
     """Update each cascade in an application that `serve.run` is about to deploy."""
+    routers = list(filter(is_bound_router, application.deployments))
+
+    # Ray Serve appends a number to the second of two equal names. The routers would notice only after the update.
+    names = {deployment.name for deployment in application.deployments}
+    for router in routers:
+        if f"{router.name}_1" in names:
+            raise name_conflict(router.name)
+
     try:
-        for router in filter(is_bound_router, application.deployments):
+        for router in routers:
             _update_cascade(application, prefix_of(router.name), "serve run", notify)
     except Unavailable as error:
         raise RuntimeError(f"Deploying application {application.name} failed: {error}") from None  # as `serve.run` does

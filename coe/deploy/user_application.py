@@ -8,13 +8,12 @@ from ray import serve
 from ray.serve import Application as Application
 
 from coe.cluster.nodes import living
-from coe.deploy.bound_names import prefix_in_process, register_binding
 from coe.deploy.local_cluster import default_address
 from coe.router.balancing import ROUTER
 from coe.serving.router import BoundRouter
 
 
-def config_placeholder(project: str) -> Application | None:
+def config_placeholder(prefix: str) -> Application | None:
     """Under `serve build`, return a router without options; otherwise None.
 
     A config file overrides the options that it lists, so it would pin today's plan and nodes. The cluster imports the
@@ -23,9 +22,7 @@ def config_placeholder(project: str) -> Application | None:
     command = _serve_command()
     if command is None or command.command.name != "build":
         return None
-
-    prefix = prefix_in_process(project)
-    return register_binding(serve.deployment(name=prefix + ROUTER)(BoundRouter).bind(), project, prefix)
+    return serve.deployment(name=prefix + ROUTER)(BoundRouter).bind()
 
 
 def target_address() -> str | None:

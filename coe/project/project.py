@@ -261,17 +261,21 @@ class Project(ClassifierProject):
         return to_labels(names, plan.pool, label_type) if as_labels else names
 
     @restoring_threads()
-    def bind(self, *, local: bool | None = None, wait_for_nodes: bool = False) -> Application:
+    def bind(
+        self, *, local: bool | None = None, wait_for_nodes: bool = False, prefix_names: bool = False
+    ) -> Application:
         """Return the cascade as an argument for your own deployment's `bind`. This starts no cluster.
 
         Your deployment receives a handle, and calls ``await handle.predict.remote(items)``. The cascade has its
         placement, audits and ledger as under `up`, but no HTTP routes; the handle's `dashboard` method returns its
-        pages. An application can bind several projects. Like `predict`, this needs no data after a `check`.
+        pages. Like `predict`, this needs no data after a `check`.
 
         Args:
             local: Whether to run every model on this machine. By default, they run here unless there is a cluster:
                 one at ``RAY_ADDRESS``, or one that this machine joined with `ray start`.
             wait_for_nodes: Let replicas wait for planned nodes that the cluster lacks.
+            prefix_names: Begin the deployments' names with the project's, as in ``spam~router``. If an application
+                binds several projects, all but one need this.
 
         Returns:
             A Ray Serve application, whose deployments are the router and the models.
@@ -281,7 +285,7 @@ class Project(ClassifierProject):
         """
         from coe.project.classifiers.serve.binding import bind
 
-        return bind(self, local=local, wait_for_nodes=wait_for_nodes)
+        return bind(self, local=local, wait_for_nodes=wait_for_nodes, prefix_names=prefix_names)
 
     @restoring_threads()
     def up(

@@ -17,7 +17,7 @@ from fastapi import FastAPI, Response
 from ray import serve
 from ray.serve.handle import DeploymentHandle
 
-from coe.cluster.deployment_names import prefix_of
+from coe.cluster.deployment_names import name_conflict, prefix_of
 from coe.data.lengths import length_function
 from coe.errors import InvalidInput, Problem, Unavailable
 from coe.ledger import LedgerLimits
@@ -578,8 +578,7 @@ def _check_deployment_names(handles: Mapping[str, DeploymentHandle]) -> None:
 
     prefix = prefix_of(names[ROUTER])
     if taken := [prefix + name for name, actual in names.items() if prefix + name != actual]:
-        remedy = "bind each project once and give it a `name` of its own; for a config file, run `serve build` again"
-        raise InvalidInput(Problem("application", f"has another deployment named {taken[0]}", remedy=remedy))
+        raise name_conflict(taken[0])
 
 
 def _plan_from_config(config: dict[str, Any] | None) -> Plan | None:

@@ -1,12 +1,11 @@
 """The names of several cascades in one application, and what each of them sees of the others."""
 
-import gc
-
 import pytest
 from ray import serve
 
+import coe
 from coe.cluster.nodes import AnyNode
-from coe.deploy import applications, bound_names, bound_updates
+from coe.deploy import applications, bound_updates
 from coe.deploy.blueprint import Blueprint
 from coe.serving import cluster_reader
 from coe.serving.app import CascadeArgs
@@ -26,44 +25,36 @@ class Api:
 
 @pytest.fixture
 def bind(monkeypatch):
-    monkeypatch.setattr(bound_names, "_bound", type(bound_names._bound)())
-    monkeypatch.setattr(bound_names.ray, "is_initialized", lambda: False)
     monkeypatch.setattr(bound_updates, "call_before_serve_run", lambda _: None)
 
-    def bind(name):
+    def bind(name, prefix=""):
         blueprint = Blueprint(CascadeArgs(plan=PLAN.model_copy(update={"name": name})), AnyNode())
-        return bound_updates.bound_application(blueprint, print)
+        return bound_updates.bound_application(blueprint, prefix, print)
 
     return bind
 
 
+def built(*cascades):
+    return build_app(Api.bind(*cascades), name="mine")
+
+
 def names_in(*cascades):
-    return {deployment.name for deployment in build_app(Api.bind(*cascades), name="mine").deployments} - {"Api"}
+    return {deployment.name for deployment in built(*cascades).deployments} - {"Api"}
 
 
-def test_the_second_project_gets_its_name_as_a_prefix(bind):
-    assert names_in(bind("shop"), bind("spam")) == NAMES | {f"spam~{name}" for name in NAMES}
+def test_a_prefix_keeps_two_projects_apart(bind):
+    assert names_in(bind("shop"), bind("spam", "spam~")) == NAMES | {f"spam~{name}" for name in NAMES}
 
 
-def test_a_cascade_that_was_discarded_reserves_no_name(bind):
-    names_in(bind("shop"))
-    gc.collect()
+def test_projects_in_separate_applications_keep_the_planned_names(bind):
+    cascades = [bind("shop"), bind("spam")]
 
-    assert names_in(bind("spam")) == NAMES
+    assert [names_in(cascade) for cascade in cascades] == [NAMES, NAMES]
 
 
-@pytest.mark.parametrize(
-    ("prefixes", "listed", "prefix"),
-    [
-        pytest.param({"spam": "spam~"}, [], "spam~", id="it keeps its prefix when the first is gone"),
-        pytest.param({"shop": "shop~", "spam": ""}, [], "", id="it keeps its names when another is bound first"),
-        pytest.param({"shop": ""}, ["Api", "router"], "", id="a config file with one router"),
-        pytest.param({}, ["router", "spam~router"], "spam~", id="a config file with two routers"),
-        pytest.param({"shop": ""}, ["Api"], "spam~", id="a config file without routers"),
-    ],
-)
-def test_running_cascades_and_config_files_keep_their_names(prefixes, listed, prefix):
-    assert bound_names.choose_prefix("spam", prefixes, listed) == prefix
+def test_two_projects_without_a_prefix_are_rejected_before_anything_is_updated(bind):
+    with pytest.raises(coe.InvalidInput, match=r"another deployment named router.*bind\(prefix_names=True\)"):
+        bound_updates._prepare_run(built(bind("shop"), bind("spam")), print)
 
 
 def entry(node, project=None):

@@ -38,7 +38,8 @@ class Api:
     async def dashboard(self, name: str, page: str, request: Request) -> Response:
         return await self.cascades[name].dashboard.remote(page, request.url.query, request.headers)
 
-app = Api.bind(**{{name: coe.open(f"{root}/{{name}}/project").bind() for name in {order}}})
+projects = {{name: coe.open(f"{root}/{{name}}/project") for name in {order}}}
+app = Api.bind(**{{name: project.bind(prefix_names=name == "spam") for name, project in projects.items()}})
 """
 ROWS = {"shop": [row(number) for number in range(8)], "spam": [row(number) for number in range(6)]}
 
