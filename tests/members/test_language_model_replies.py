@@ -10,8 +10,12 @@ import pytest
 import yaml
 
 import coe
+from coe.members.hub.quantization import check_nodes_can_load
 from coe.members.hub.replies import ReplySample, find_mention
 from coe.members.hub.reply_check import _remedy
+from coe.members.hub.source import Source
+from coe.members.runners.transformers_runner import TransformersRunner
+from coe.project.classifiers.serve.serve_config import write_cluster_files
 from coe.storage import files
 from tests.members.reply_case import HARM, TURNS, count_wrong, open_project, runner_of, save_random, teach, texts
 
@@ -211,19 +215,31 @@ def test_a_model_that_also_reads_images_classifies_texts(tmp_path):
     assert runner.inner._task.shares_prefix
 
 
-def test_a_quantized_checkpoint_is_refused_unless_the_nodes_get_its_package(tmp_path):
-    save_random(tmp_path / "large")
-    path = tmp_path / "large/config.json"
+def write_quantized(folder):
+    save_random(folder)
+    path = folder / "config.json"
     path.write_text(
         json.dumps(json.loads(path.read_text()) | {"quantization_config": {"quant_method": "awq", "bits": 4}})
     )
 
-    def runner():
-        return runner_of(tmp_path / "large", ["film", "card"], ["a"])[0].inner
 
-    for load in (runner().load, runner().load_without_weights):
-        with pytest.raises(coe.InvalidInput, match=r"is quantized.*quant_method: awq.*vllm serve"):
-            load()
+def test_a_quantized_checkpoint_that_torch_cannot_load_is_refused(tmp_path):
+    write_quantized(tmp_path / "large")
+    runner, _ = runner_of(tmp_path / "large", ["film", "card"], ["a"])
+
+    with pytest.raises(coe.InvalidInput, match=r"is quantized.*quant_method: awq.*vllm serve"):
+        runner.inner.load()
+
+
+def test_a_logged_quantized_checkpoint_is_planned_but_cluster_files_need_its_package(tmp_path, monkeypatch):
+    write_quantized(tmp_path / "large")
+    monkeypatch.setattr(TransformersRunner, "is_too_large", lambda _: True)
+    classes = {"safe": "film", "unsafe": "card"}
+    project = open_project(tmp_path, classes, {"answers": "verdict"}, machines=["aws/g6.xlarge"])
+
+    assert "quantized_checkpoint" in [note.code for note in project.check().notes]
+    with pytest.raises(coe.InvalidInput, match=r"requirements.txt lists gptqmodel.*quant_method: awq.*vllm serve"):
+        write_cluster_files(project, tmp_path / "cluster")
 
     (tmp_path / "requirements.txt").write_text("# for the guard\nGPTQModel>=5\n")
-    runner().load_without_weights()
+    check_nodes_can_load(Source(project.pool.members[0], tmp_path))

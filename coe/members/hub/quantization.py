@@ -28,7 +28,7 @@ def quantization_method(source: Source) -> str:
     return str(settings.get("quant_method") or "bitsandbytes")  # its early checkpoints name no method
 
 
-def nodes_can_load(source: Source) -> bool:
+def _nodes_can_load(source: Source) -> bool:
     """Return whether a model is not quantized, or the project's `requirements.txt` brings the package to the nodes."""
     if not (method := quantization_method(source)):
         return True
@@ -40,6 +40,13 @@ def nodes_can_load(source: Source) -> bool:
     return False
 
 
+def check_nodes_can_load(source: Source) -> None:
+    """Raise `InvalidInput` if nodes that install only the project's `requirements.txt` cannot load a model."""
+    if not _nodes_can_load(source):
+        package = _packages(quantization_method(source))[0]
+        raise quantized_error(source, f"so the nodes cannot load it unless requirements.txt lists {package}")
+
+
 def quantized_error(source: Source, rule: str) -> InvalidInput:
     """Return the error for a quantized checkpoint. `rule` continues the sentence that says so."""
     found = f"quant_method: {quantization_method(source)}"
@@ -48,13 +55,13 @@ def quantized_error(source: Source, rule: str) -> InvalidInput:
 
 
 def quantization_warning(source: Source) -> str:
-    """Return the warning for a quantized checkpoint that is not refused, or an empty string for other models."""
+    """Return the warning for a quantized checkpoint, or an empty string for other models."""
     if not (method := quantization_method(source)):
         return ""
 
     warning = f"{source.member.name} is quantized with {method}, but its time on GPUs is estimated as if it were not."
-    if not nodes_can_load(source):
-        warning += f" Nodes cannot load it until you add {_packages(method)[0]} to requirements.txt."
+    if not _nodes_can_load(source):
+        warning += f" Its nodes need {_packages(method)[0]}: add that to requirements.txt."
     return warning
 
 

@@ -29,7 +29,6 @@ from coe.members.hub import adapters, checkpoint, engines
 from coe.members.hub.classes import ClassMap
 from coe.members.hub.engines import Engine, Inputs, Network
 from coe.members.hub.image_processor import ImageProcessor, is_oversized
-from coe.members.hub.quantization import nodes_can_load, quantized_error
 from coe.members.hub.source import CONFIG, Source
 from coe.members.hub.weightless import SkippingProducts, build_without_weights, expert_weights
 from coe.members.images.steps import ImagePipeline
@@ -185,9 +184,6 @@ class Task(ABC):
 
     def load_without_weights(self) -> None:
         """Like `load`, but for a network that computes nothing."""
-        if not nodes_can_load(self.source):
-            raise quantized_error(self.source, "so the torch runner can neither count it nor load it on the nodes")
-
         network = self._loaded_network = self._weightless_network
         unprepared_bytes = engines.size_bytes(network)
         with SkippingProducts():

@@ -16,6 +16,8 @@ from coe.deploy.package import IN_IMAGE, left_out
 from coe.deploy.package_reuse import content_digests
 from coe.errors import InvalidInput, Problem
 from coe.members.checks.self_check import Samples
+from coe.members.hub.quantization import check_nodes_can_load
+from coe.members.hub.source import Source
 from coe.members.remote import is_uri
 from coe.members.server_entry import server_of
 from coe.project.classifiers.check.scaling_notes import ceiling_notes, deployment_notes
@@ -120,6 +122,9 @@ def write_cluster_files(project: ClassifierProject, folder: Path) -> tuple[str, 
     """Write the files that launch the plan's nodes and serve it, and return notes for the user."""
     refuse_own_folder(project, folder)
     plan = project.plan()
+    for member in plan.pool.members:
+        if member.runner == "transformers" and member.name in plan.cascade.members:
+            check_nodes_can_load(Source(member, project.folder))
 
     # A single router that shares its node with models stays on the head.
     router = plan.router
