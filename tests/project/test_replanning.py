@@ -109,6 +109,7 @@ def test_a_slow_model_is_named_and_gets_the_plan_for_its_true_time(project, temp
     assert view.replanning.is_needed
     assert metrics["coe_replanning_needed"] == 1
     assert re.search(r"Likely cause: large on c7i.large takes 3\d\d ms per item \(planned: 150 ms\)", view.alarms[0])
+    assert "coe up applies that plan" in view.alarms[0]
     assert "Likely cause: large on c7i.large takes" in run(project.folder, "report").text
     assert project.plan() == first, "only coe check changes the plan"
 

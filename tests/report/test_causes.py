@@ -54,6 +54,13 @@ def test_late_calls_of_a_slow_model_name_its_speed() -> None:
     assert "takes 90.0 ms per item" in likely_cause(125, 125, calls(lost=56, item_s=0.09))
 
 
+def test_a_new_plan_is_not_promised_from_timings_that_replanning_ignores() -> None:
+    advice = likely_cause(125, 125, calls(item_s=0.09))
+
+    assert "once they have served" in advice
+    assert "coe up" not in advice
+
+
 def test_a_model_that_is_slower_than_the_load_is_higher_comes_first() -> None:
     assert "takes 90.0 ms per item" in likely_cause(150, 125, calls(item_s=0.09))
 

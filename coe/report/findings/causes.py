@@ -45,6 +45,8 @@ class CallsSeen:
     """None if the number of replicas is unknown."""
     failed: float = 0.0
     """The part of `lost` that failed."""
+    can_replan: bool = False
+    """Whether `item_s` is a measured speed of the planned instance type, which `coe check` would use."""
 
     @property
     def lost_share(self) -> float:
@@ -125,7 +127,9 @@ def likely_cause(
 
 
 def _with_speed(row: CallsSeen, speed: MeasuredSpeed | None) -> CallsSeen:
-    return row if speed is None else replace(row, item_s=speed.item_s, item_planned_s=speed.item_s / speed.slowdown)
+    if speed is None:
+        return row
+    return replace(row, item_s=speed.item_s, item_planned_s=speed.item_s / speed.slowdown, can_replan=True)
 
 
 def _bottleneck(rows: Sequence[CallsSeen], tiers: Sequence[TierSeen]) -> str:
@@ -164,10 +168,10 @@ def _is_slow(row: CallsSeen, rows: Sequence[CallsSeen]) -> bool:
 def _slow_model(row: CallsSeen) -> str:
     observed = formatting.seconds(row.item_s)
     planned = formatting.seconds(row.item_planned_s)
-    return _advice(
-        f"{row.member} on {row.node_type} takes {observed} per item (planned: {planned})",
-        f"{Command('check')} plans with the measured time, and {Command('up')} applies that plan",
-    )
+    step = f"{Command('check')} plans with the measured time, and {Command('up')} applies that plan"
+    if not row.can_replan:
+        step = f"{Command('check')} plans with the time on the planned instance types, once they have served traffic"
+    return _advice(f"{row.member} on {row.node_type} takes {observed} per item (planned: {planned})", step)
 
 
 def _lost_calls(row: CallsSeen) -> str:
