@@ -146,6 +146,8 @@ def measure_service(tiers: Sequence[Any], queries: DataSet) -> Measurement:
     answered = sum(reply.http_status == 200 for reply in replies)
     if answered < len(queries):
         raise Unavailable(f"the service answered only {answered} of {len(queries)} queries; is this machine busy?")
+    if cpu_s <= 0:
+        raise Unavailable("the service used more CPU time while idle than under load; is this machine busy?")
     return Measurement([reply.answer for reply in replies], cpu_s, planned_cpu_s, ray_idle_cores)
 
 
