@@ -1,4 +1,4 @@
-# Written by coe from plan 6869e2b84a1b (digits): a RayService for KubeRay 1.5.1 or newer
+# Written by coe from plan c5978c810e92 (digits): a RayService for KubeRay 1.5.1 or newer
 # Rents 1 x g4dn.xlarge, 1 x g6.xlarge: $1.331 per hour, excluding disks and network traffic.
 # Prices: AWS us-east-1 on-demand list (github.com/aws/karpenter-provider-aws@1d92708, zz_generated.pricing_aws.go) (2026-07-20)
 # Deploy it with this command, which also creates the Secret digits-tokens and a disruption budget:
@@ -620,8 +620,8 @@ spec:
               share: 0.6375
               low: 0.55975
               high: 0.71559
-          simulated: 'in simulation, the plan meets its latency SLO of 0.7 s: 0.0219 s at worst, with the busiest deployment
-            at 27% utilization'
+          simulated: 'in simulation, the plan meets its latency SLO of 0.7 s: 0.0219 s at worst, with one deployment
+            busy for 27% of the time'
           inputs:
             models: b43c90d5cafae76615fc8f3fde6d4b5311a0ae3152b6449bf31b412e4e4f3068
             cascades: e187726894a030bda27bbc7dbeda2eb12102f8310e4e42795e5a9799308a3f6e
@@ -669,11 +669,11 @@ spec:
             coe.dev/service: digits
             coe.dev/rayservice: digits
             coe_project: digits
-            coe.dev/revision: r39397fe02ced
+            coe.dev/revision: r533229421364
         spec:
           containers:
           - name: ray-head
-            image: coe-digits:6b7a73941b85
+            image: coe-digits:a0fff73b5167
             env:
             - name: RAY_SERVE_THROUGHPUT_OPTIMIZED
               value: '1'
@@ -756,7 +756,7 @@ spec:
         spec:
           containers:
           - name: ray-worker
-            image: coe-digits:6b7a73941b85
+            image: coe-digits:a0fff73b5167
             env:
             - name: RAY_SERVE_THROUGHPUT_OPTIMIZED
               value: '1'

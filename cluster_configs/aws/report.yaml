@@ -1,4 +1,4 @@
-# Written by coe from plan 6869e2b84a1b (digits): settings for coe report in this folder
+# Written by coe from plan c5978c810e92 (digits): settings for coe report in this folder
 name: digits
 models:
   logistic: deployed

@@ -1,7 +1,7 @@
-# Written by coe from plan 6869e2b84a1b (digits): Ray Serve config for serve run and serve deploy
+# Written by coe from plan c5978c810e92 (digits): Ray Serve config for serve run and serve deploy
 # logistic + conv + recurrent, then large: $1.331 per hour at 60 queries/s.
 # Prices: AWS us-east-1 on-demand list (github.com/aws/karpenter-provider-aws@1d92708, zz_generated.pricing_aws.go) (2026-07-20)
-# Plan: 6869e2b84a1b647b04846ca082c9773da1d99c0d00ab0b84b6972bc3d9c9b25e
+# Plan: c5978c810e92fdaf76d5d4ed220ff4b0f20d1e79d0627069a174fb1a490f564a
 # Run it with: serve run serve.yaml
 # This stops all applications deployed from another config file, including other users'. `coe up` does not.
 # The cluster needs these nodes, identified by their GPUs and CPUs or by the label coe.dev/node-type=<node type>:
@@ -616,8 +616,8 @@ applications:
           share: 0.6375
           low: 0.55975
           high: 0.71559
-      simulated: 'in simulation, the plan meets its latency SLO of 0.7 s: 0.0219 s at worst, with the busiest deployment
-        at 27% utilization'
+      simulated: 'in simulation, the plan meets its latency SLO of 0.7 s: 0.0219 s at worst, with one deployment
+        busy for 27% of the time'
       inputs:
         models: b43c90d5cafae76615fc8f3fde6d4b5311a0ae3152b6449bf31b412e4e4f3068
         cascades: e187726894a030bda27bbc7dbeda2eb12102f8310e4e42795e5a9799308a3f6e

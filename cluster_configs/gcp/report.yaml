@@ -1,4 +1,4 @@
-# Written by coe from plan c25d893b9a02 (digits): settings for coe report in this folder
+# Written by coe from plan 04540e437a5a (digits): settings for coe report in this folder
 name: digits
 models:
   logistic: deployed
