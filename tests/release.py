@@ -3,11 +3,12 @@
     python -m tests.release [TARGET ...]
 
 Outcomes are kept in build/release-tests/DIGEST, by the digest of each target's inputs. A second run repeats only what
-has not passed, also after a commit that changes none of these inputs.
+has not passed. After a commit, it also repeats the test files whose own inputs have changed.
 """
 
 from __future__ import annotations
 
+import json
 import os
 import shlex
 import subprocess
@@ -17,7 +18,7 @@ from collections.abc import Sequence
 from contextlib import suppress
 from pathlib import Path
 
-from tests.release_inputs import TEST_FILES, content_digest
+from tests.release_inputs import TEST_FILES, Inputs
 from tests.resume import read_outcomes, record_outcome
 
 TARGETS = tuple(TEST_FILES)
@@ -36,7 +37,8 @@ def main(targets: Sequence[str] = TARGETS) -> int:
         return 2
 
     commit = _git("rev-parse", "HEAD")[:8]
-    folders = {target: RESULTS.resolve() / content_digest(target) for target in {*TARGETS, *targets}}
+    inputs = Inputs.from_index()
+    folders = {target: open_results(target, inputs) for target in {*TARGETS, *targets}}
     with suppress(KeyboardInterrupt):
         for target in targets:
             if _outcome(folders[target], target) != "passed":
@@ -48,8 +50,28 @@ def main(targets: Sequence[str] = TARGETS) -> int:
     return int(any(_outcome(folders[target], target) != "passed" for target in TARGETS))
 
 
-def _run_target(folder: Path, target: str, commit: str) -> None:
+def open_results(target: str, inputs: Inputs) -> Path:
+    """Return the folder of a target's results, after adding the earlier passes of files with the same inputs."""
+    test_files = inputs.test_files(target)
+    folder = RESULTS.resolve() / inputs.digest(test_files)
     folder.mkdir(parents=True, exist_ok=True)
+
+    digests = {path: inputs.digest([path]) for path in test_files}
+    (folder / f"{target}.json").write_text(json.dumps(digests), encoding="utf-8")
+
+    passed = set()
+    for earlier in RESULTS.glob(f"*/{target}.json"):
+        unchanged = dict(digests.items() & json.loads(earlier.read_text(encoding="utf-8")).items())
+        outcomes = read_outcomes(earlier.with_suffix(".jsonl"))
+        passed |= {name for name in outcomes if outcomes[name] == "passed" and name.partition("::")[0] in unchanged}
+
+    tests_file = folder / f"{target}.jsonl"
+    for name in sorted(passed - read_outcomes(tests_file).keys()):
+        record_outcome(tests_file, name, "passed")
+    return folder
+
+
+def _run_target(folder: Path, target: str, commit: str) -> None:
     tests_file = folder / f"{target}.jsonl"
     record_outcome(folder / TARGETS_FILE, target, "interrupted")
     record_outcome(folder / COMMITS_FILE, target, commit)

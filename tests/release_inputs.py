@@ -1,8 +1,7 @@
-"""The files that a target of `make test-release` depends on, and their digest.
+"""The files that the tests of `make test-release` depend on, and their digest.
 
-Every tracked file counts, except for prose and for the Python files in `tests/`. These count if the target runs them,
-or if the code that it runs names them, directly or through other files. A name in any string is enough, which errs on
-the side of testing again.
+Every tracked file counts, except for prose and for the Python files in `tests/`. These count if the tests name them,
+directly or through other files. A name in any string is enough, which errs on the side of testing again.
 """
 
 from __future__ import annotations
@@ -11,6 +10,7 @@ import ast
 import hashlib
 import re
 import subprocess
+from collections.abc import Iterable, Mapping
 from fnmatch import fnmatch
 from pathlib import Path
 
@@ -28,34 +28,54 @@ _COUNTS_IF_NAMED = re.compile(r"[^/]+\.md|docs/.+\.(md|svg|png)|\.github/.+|test
 _LOADED_BY_PYTEST = ("conftest.py", "__init__.py")
 
 
-def content_digest(target: str) -> str:
-    """Return a digest of the names and contents of a target's inputs, as Git's index has them."""
-    listing = subprocess.check_output(["git", "ls-files", "--stage", "-z"], text=True)
-    entries = {entry.partition("\t")[2]: entry for entry in listing.split("\0") if entry}
+class Inputs:
+    """The files that tests depend on.
 
-    inputs = input_files(target, list(entries))
-    return hashlib.sha256("\0".join(entries[path] for path in sorted(inputs)).encode()).hexdigest()[:12]
+    Args:
+        entries: Each tracked file's path -> a text that changes with its content.
+    """
 
+    def __init__(self, entries: Mapping[str, str]) -> None:
+        self._entries = entries
+        self._loaded = [path for path in entries if path.startswith("tests/") and Path(path).name in _LOADED_BY_PYTEST]
 
-def input_files(target: str, tracked: list[str]) -> set[str]:
-    """Return the tracked files whose change can affect a target's outcome."""
-    path_pattern, text_pattern = TEST_FILES.get(target, ("tests/*.py", ""))
-    unread = [
-        path
-        for path in tracked
-        if (fnmatch(path, path_pattern) and re.search(text_pattern, Path(path).read_text(encoding="utf-8")))
-        or (path.startswith("tests/") and Path(path).name in _LOADED_BY_PYTEST)
-    ]
+        # Benchmarks and the guide's scripts always count, but they may name pages too.
+        self._nameable = {path for path in entries if _COUNTS_IF_NAMED.fullmatch(path) or _is_script(path)}
+        self._always = {path for path in entries if path not in self._nameable or _is_script(path)}
+        self._named: dict[str, set[str]] = {}
 
-    # Benchmarks and the guide's scripts always count, but they may name pages too.
-    unnamed = {path for path in tracked if _COUNTS_IF_NAMED.fullmatch(path) or _is_script(path)} - set(unread)
-    while unread:
-        text = _code(unread.pop())
-        named = _named_in(text, unnamed)
-        unnamed -= named
-        unread += [path for path in named if path.endswith(".py")]
+    @classmethod
+    def from_index(cls) -> Inputs:
+        """Read the files as Git's index has them."""
+        listing = subprocess.check_output(["git", "ls-files", "--stage", "-z"], text=True)
+        return cls({entry.partition("\t")[2]: entry for entry in listing.split("\0") if entry})
 
-    return {path for path in tracked if path not in unnamed or _is_script(path)}
+    def test_files(self, target: str) -> list[str]:
+        """Return the files that a target runs."""
+        path_pattern, text_pattern = TEST_FILES.get(target, ("tests/*.py", ""))
+        paths = (path for path in self._entries if fnmatch(path, path_pattern))
+        return [path for path in paths if re.search(text_pattern, Path(path).read_text(encoding="utf-8"))]
+
+    def of(self, test_files: Iterable[str]) -> set[str]:
+        """Return the files whose change can affect the outcome of some test files."""
+        unread = [*test_files, *self._loaded]
+        found = set(unread)
+        while unread:
+            new = self._named_by(unread.pop()) - found
+            found |= new
+            unread += [path for path in new if path.endswith(".py")]
+
+        return found | self._always
+
+    def digest(self, test_files: Iterable[str]) -> str:
+        """Return a digest of the names and contents of the inputs of some test files."""
+        entries = [self._entries[path] for path in sorted(self.of(test_files))]
+        return hashlib.sha256("\0".join(entries).encode()).hexdigest()[:12]
+
+    def _named_by(self, path: str) -> set[str]:
+        if path not in self._named:
+            self._named[path] = _named_in(_code(path), self._nameable)
+        return self._named[path]
 
 
 def _is_script(path: str) -> bool:

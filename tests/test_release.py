@@ -8,7 +8,7 @@ from pathlib import Path
 import pytest
 
 from tests import release
-from tests.release_inputs import TEST_FILES, input_files
+from tests.release_inputs import TEST_FILES, Inputs
 
 pytestmark = pytest.mark.slow
 
@@ -107,13 +107,34 @@ def test_a_result_outlives_changes_to_files_that_its_tests_do_not_name(run):
     assert set(filter(is_tested_again, files)) == {"docs/guide.md", "tests/case.py", "tests/test_scenario.py"}
 
 
+def test_a_changed_test_file_repeats_only_its_own_tests_and_changed_code_repeats_all(run):
+    Path("tests").mkdir()
+    for name in "ab":
+        test = f"def test_it():  # pytest.mark.long\n    print('{name}', end='', file=open('build/files', 'a'))\n"
+        Path(f"tests/test_{name}.py").write_text(test)
+
+    def files_run_after_change(path):
+        with open(path, "a") as file:
+            file.write("# changed\n")
+        commit()
+
+        Path("build/files").unlink(missing_ok=True)
+        assert run() == (0, "passed 4 passed")
+        return Path("build/files").read_text()
+
+    assert files_run_after_change("code.txt") == "ab"
+    assert files_run_after_change("tests/test_b.py") == "b"
+    assert files_run_after_change("code.txt") == "ab"
+
+
 @pytest.mark.parametrize("target", TEST_FILES)
 def test_each_target_depends_on_its_own_files_and_on_the_package(target, monkeypatch):
     monkeypatch.chdir(Path(__file__).parents[1])
     patterns = ("*.md", "coe/*.py", "tests/**/*.py", ".ci/upgrade/*.py")
     tracked = [str(path) for pattern in patterns for path in Path().glob(pattern)]
 
-    inputs = input_files(target, tracked)
+    files = Inputs(dict.fromkeys(tracked, ""))
+    inputs = files.of(files.test_files(target))
 
     assert any(fnmatch(path, TEST_FILES[target][0]) for path in inputs)
     assert {"coe/serve.py", "tests/conftest.py", "tests/tiers.py"} <= inputs
