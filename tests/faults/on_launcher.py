@@ -181,8 +181,8 @@ def test_the_header_leads_to_a_report_an_update_and_a_kept_ledger(lab, tmp_path)
 
     laptop = Laptop(lab.start("laptop", LAPTOP), shared)
     write_quick_starter(laptop.project)
-    with (laptop.project / "coe.yaml").open("a") as file:
-        file.write(SETTINGS)
+    settings = laptop.project / "coe.yaml"
+    settings.write_text(settings.read_text().replace(", aws/c7i.xlarge]", "]") + SETTINGS)  # for two nodes
     config, (start, update, shutdown) = laptop.write_cluster_files()
     assert config["max_workers"] == 1
 
