@@ -23,6 +23,7 @@ class Pin:
         batch_size: The maximum batch size; None leaves it to the planner.
         on_vcpus: Whether the member uses the vCPUs of GPU nodes, and not their GPUs.
         shared: Whether it shares replicas with the members of its tier that are pinned alike; see `allows_sharing`.
+        is_overflow: Whether an autoscaled plan uses these node types only when the member's other replicas are full.
     """
 
     member: str
@@ -32,6 +33,7 @@ class Pin:
     batch_size: int | None = None
     on_vcpus: bool = False
     shared: bool | None = None
+    is_overflow: bool = False
 
     @property
     def allows_sharing(self) -> bool:

@@ -123,6 +123,8 @@ class Place(FrozenModel):
     """Whether the models of a tier with this same entry share replicas and preprocessing. By default the planner
     chooses, unless the entry sets `replicas`, `nodes` or `share`.
     """
+    overflow: bool = False
+    """With autoscaling, these replicas run only while the load exceeds what the model's other entries can take."""
 
     @model_validator(mode="before")
     @classmethod

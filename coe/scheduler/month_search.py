@@ -20,6 +20,7 @@ from coe.cost.model import HOURS_PER_MONTH, SECONDS_PER_HOUR, node_lines
 from coe.planner.candidates import Candidate, PlacedCandidate, build_candidate
 from coe.planner.check import latency_faults
 from coe.planner.fitted_shares import with_equal_parts
+from coe.planner.pins import Pins
 from coe.planner.plan_builder import build_plan
 from coe.planner.problem import can_run
 from coe.report.money import SAME
@@ -146,7 +147,7 @@ class MonthSearch:
         if target not in (None, plan.workload.target_utilisation):
             plan = cheapest_plan(replace(request, model_utilization=target)) or plan
         if self.scaling.policy == "reach":
-            plan = _with_paid_nodes_first(plan)
+            plan = _with_overflows(plan, request.pins)
 
         can_simulate = request.is_simulated and not beyond_compiled(plan, request.profiles)
         if plan.backlog_s or (can_simulate and self.load.kind != "constant" and can_choose_floor(self.scaling)):
@@ -315,14 +316,17 @@ def _limit_usd_per_hour(best: Option | None) -> float:
     return math.inf if best is None or best.shortage > 1 else best.usd / (1 + SAME) / HOURS_PER_MONTH
 
 
-def _with_paid_nodes_first(plan: Plan) -> Plan:
-    """Return a plan whose rented nodes take only the overflow of each model that has enough replicas on paid ones."""
+def _with_overflows(plan: Plan, pins: Pins) -> Plan:
+    """Return a plan in which each model fills its base first: what its pins say, or else its replicas on paid nodes."""
     placements = []
     for placement in plan.placements:
         peers = [other for other in plan.placements if other.member == placement.member]
-        paid = [peer for peer in peers if plan.offer(peer.node_type).paid]
-        has_base = sum(peer.replicas for peer in paid) >= plan.workload.min_replicas
-        is_overflow = has_base and placement not in paid and not any(peer.api for peer in peers)
+        base = [peer for peer in peers if plan.offer(peer.node_type).paid]
+        if overflows := [pin for pin in pins if pin.is_overflow and pin.member in placement.members]:
+            base = [peer for peer in peers if not any(peer.node_type in pin.node_types for pin in overflows)]
+
+        has_base = sum(peer.replicas for peer in base) >= plan.workload.min_replicas
+        is_overflow = has_base and placement not in base and not any(peer.api for peer in peers)
         placements.append(placement.model_copy(update={"is_overflow": True, "min_replicas": 0} if is_overflow else {}))
     return plan.model_copy(update={"placements": tuple(placements)})
 

@@ -119,3 +119,23 @@ def test_a_written_placement_tells_the_reservation_from_the_rented_type(overflow
 
     assert kept.nodes == plan.nodes
     assert monthly(kept).usd == pytest.approx(monthly(plan).usd, rel=0.01)
+
+
+def test_a_pasted_plan_keeps_the_overflow_beyond_a_quota_and_its_month(tmp_path):
+    machines = [{L4: {"usd_per_hour": 0.5, "quota": 2}}, "aws/g6.2xlarge"]
+    plan = open_project(tmp_path, machines, {"mean": "300/s", "peak": "1000/s"}, service={"scaling": True}).plan()
+    placement = yaml.safe_load(plan_as_yaml(plan))["placement"]
+    with (tmp_path / "coe.yaml").open("a") as file:
+        yaml.safe_dump({"placement": placement}, file)
+
+    kept = coe.open(tmp_path).plan()
+
+    assert [p.node_type for p in kept.placements if p.is_overflow] == ["g6.2xlarge"]
+    assert monthly(kept).usd == pytest.approx(monthly(plan).usd)
+
+
+def test_an_overflow_needs_another_entry(tmp_path):
+    project = open_project(tmp_path, [L4], placement={"large": {"machine": L4, "overflow": True}})
+
+    with pytest.raises(InvalidInput, match=r"placement\.large\.overflow.*remove `overflow`"):
+        project.plan()

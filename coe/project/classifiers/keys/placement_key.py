@@ -75,6 +75,10 @@ def _model_pins(member: str, places: Places, prices: Prices, profiles: Profiles,
     for node_type in node_types:
         if node_types.count(node_type) > 1:
             raise InvalidInput(Problem(location, f"names {node_type} twice", remedy="keep one entry for it"))
+
+    if all(pin.is_overflow for pin in pins):
+        rule = "needs another entry of this model to take the load first"
+        raise InvalidInput(Problem(f"{location}.overflow", rule, "true", "remove `overflow` from one entry"))
     return pins
 
 
@@ -126,7 +130,7 @@ def _pin(member: str, place: Place, prices: Prices, profiles: Profiles, location
         replicas = place.nodes * replicas_in(per_node, share or 1.0)
 
     allowed_types = frozenset(offer.node_type for offer in offers)
-    return Pin(member, allowed_types, replicas, share, place.batch_size, on_vcpus, place.shared)
+    return Pin(member, allowed_types, replicas, share, place.batch_size, on_vcpus, place.shared, place.overflow)
 
 
 def _is_on_vcpus(member: str, place: Place, offers: Sequence[Offer], profiles: Profiles) -> bool:
@@ -336,6 +340,8 @@ def _placement_entries(plan: Plan) -> dict[str, Any]:
         entry["batch_size"] = placement.batch_size
         if placement.shared:
             entry["shared"] = True
+        if placement.is_overflow:
+            entry["overflow"] = True
 
         for member in placement.members:
             by_model.setdefault(member, []).append(entry)
