@@ -46,8 +46,12 @@ def check_costs(project: JourneyProject) -> None:
     figures = run(project.folder, "check", "--json").json()
     check = project.opened.check()
 
+    # For a constant load, the command's text advises autoscaling without pricing it.
+    in_python = project.opened.estimate(is_brief=True) if project.journey.load == "constant" else check
+
     assert figures == json.loads(json.dumps(check.as_dict()))
-    assert printed.text == " ".join(str(check).split())
+    assert printed.text == " ".join(str(in_python).split())
+    assert printed.text.startswith(" ".join(str(check).partition("\n\n")[0].split()))
     assert figures["certified"]
     assert_mentions_dollars(printed, figures["usd_per_month"])
     if is_placed_baseline(project):
