@@ -10,7 +10,7 @@ import ast
 import hashlib
 import re
 import subprocess
-from collections.abc import Iterable, Mapping
+from collections.abc import Mapping, Sequence
 from fnmatch import fnmatch
 from pathlib import Path
 
@@ -25,7 +25,6 @@ TEST_FILES = {
 """Target -> the files that it runs: a pattern for their paths, and a regular expression for their text."""
 
 _COUNTS_IF_NAMED = re.compile(r"[^/]+\.md|docs/.+\.(md|svg|png)|\.github/.+|tests/(?!stored/|golden/).+\.py")
-_LOADED_BY_PYTEST = ("conftest.py", "__init__.py")
 
 
 class Inputs:
@@ -37,7 +36,7 @@ class Inputs:
 
     def __init__(self, entries: Mapping[str, str]) -> None:
         self._entries = entries
-        self._loaded = [path for path in entries if path.startswith("tests/") and Path(path).name in _LOADED_BY_PYTEST]
+        self._packages = [path for path in entries if fnmatch(path, "tests/*__init__.py")]
 
         # Benchmarks and the guide's scripts always count, but they may name pages too.
         self._nameable = {path for path in entries if _COUNTS_IF_NAMED.fullmatch(path) or _is_script(path)}
@@ -56,9 +55,10 @@ class Inputs:
         paths = (path for path in self._entries if fnmatch(path, path_pattern))
         return [path for path in paths if re.search(text_pattern, Path(path).read_text(encoding="utf-8"))]
 
-    def of(self, test_files: Iterable[str]) -> set[str]:
+    def of(self, test_files: Sequence[str]) -> set[str]:
         """Return the files whose change can affect the outcome of some test files."""
-        unread = [*test_files, *self._loaded]
+        conftests = {str(folder / "conftest.py") for path in test_files for folder in Path(path).parents}
+        unread = [*test_files, *self._packages, *(conftests & self._entries.keys())]
         found = set(unread)
         while unread:
             new = self._named_by(unread.pop()) - found
@@ -67,7 +67,7 @@ class Inputs:
 
         return found | self._always
 
-    def digest(self, test_files: Iterable[str]) -> str:
+    def digest(self, test_files: Sequence[str]) -> str:
         """Return a digest of the names and contents of the inputs of some test files."""
         entries = [self._entries[path] for path in sorted(self.of(test_files))]
         return hashlib.sha256("\0".join(entries).encode()).hexdigest()[:12]
@@ -83,14 +83,14 @@ def _is_script(path: str) -> bool:
 
 
 def _named_in(text: str, paths: set[str]) -> set[str]:
-    """Return the files that a text mentions by name, or may import."""
-    words = set(re.findall(r"\w+", text))
+    """Return the files that a text mentions by name, or imports, also in a script that it holds as a string."""
+    modules = set(re.findall(r"\w+(?:\.\w+)+", text))
+    for package, names in re.findall(r"from ([\w.]+) import (.+)", text):
+        modules |= {f"{package}.{name}" for name in re.findall(r"\w+", names)}
+    modules |= {module.rpartition(".")[0] for module in modules}
 
     def is_named(path: str) -> bool:
-        folder, _, name = path.rpartition("/")
-        if not name.endswith(".py"):
-            return name in text
-        return name.removesuffix(".py") in words and (name in text or folder.replace("/", ".") in text)
+        return Path(path).name in text or path.removesuffix(".py").replace("/", ".") in modules
 
     return set(filter(is_named, paths))
 

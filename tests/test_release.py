@@ -85,6 +85,9 @@ def test_a_result_outlives_changes_to_files_that_its_tests_do_not_name(run):
         "NEWS.md": "",
         "docs/guide.md": "",
         "tests/test_quick.py": "",
+        "tests/conftest.py": "",
+        "tests/other/conftest.py": "",
+        "tests/scenario.py": "",
         "tests/case.py": "PAGE = 'docs/guide.md'\n",
         "tests/test_scenario.py": "def scenario():\n    from tests import case  # pytest.mark.long\n",
     }
@@ -104,7 +107,8 @@ def test_a_result_outlives_changes_to_files_that_its_tests_do_not_name(run):
         assert ("with the same inputs" in summary) == (Path("build/runs").read_text() == runs)
         return Path("build/runs").read_text() != runs
 
-    assert set(filter(is_tested_again, files)) == {"docs/guide.md", "tests/case.py", "tests/test_scenario.py"}
+    named = {"docs/guide.md", "tests/case.py", "tests/conftest.py", "tests/test_scenario.py"}
+    assert set(filter(is_tested_again, files)) == named
 
 
 def test_a_changed_test_file_repeats_only_its_own_tests_and_changed_code_repeats_all(run):
@@ -137,5 +141,6 @@ def test_each_target_depends_on_its_own_files_and_on_the_package(target, monkeyp
     inputs = files.of(files.test_files(target))
 
     assert any(fnmatch(path, TEST_FILES[target][0]) for path in inputs)
-    assert {"coe/serve.py", "tests/conftest.py", "tests/tiers.py"} <= inputs
+    assert "coe/serve.py" in inputs
+    assert target == "test-upgrade" or {"tests/conftest.py", "tests/tiers.py"} <= inputs
     assert {path for path in tracked if "/test_" in path} - inputs
