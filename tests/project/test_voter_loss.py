@@ -168,5 +168,7 @@ def test_replies_ledger_alert_and_report_name_the_absent_voter(project, tmp_path
 def test_on_ray_the_service_survives_each_voter_a_node_and_a_restart():
     rows, report = voter_loss.measure()
 
-    assert all(row["by the reduced cascade"] > 0 and row["differ from offline"] == 0 for row in rows)
+    for row in rows:
+        assert row["by the reduced cascade"] > 0, rows
+        assert row["differ from offline"] == 0, rows
     assert report["served"]["without"].keys() == set(VOTERS)
