@@ -272,7 +272,8 @@ def test_an_update_whose_server_does_not_start_is_rolled_back(tmp_path):
 
     try:
         shell.output("coe", "up", "--yes", cwd=tmp_path)
-        edit(tmp_path / "coe.yaml", "--model large", "--model larger --status not-a-number")
+        settings["models"]["large"]["serve"] = f"{command} larger --status not-a-number"
+        (tmp_path / "coe.yaml").write_text(yaml.safe_dump(settings))
         refused = shell.run("coe", "up", "--yes", cwd=tmp_path)
 
         request = {"model": "chat", "messages": [{"role": "user", "content": "Hello"}]}
