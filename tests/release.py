@@ -10,6 +10,7 @@ from __future__ import annotations
 
 import json
 import os
+import re
 import shlex
 import subprocess
 import sys
@@ -25,10 +26,12 @@ TARGETS = tuple(TEST_FILES)
 RESULTS = Path("build/release-tests")
 TARGETS_FILE = "targets.jsonl"
 COMMITS_FILE = "commits.jsonl"
+EXPECTED_SKIPS = {"test-newest": "needs torch"}
+"""Target -> words in the reason of the skips that its environment causes by design. CI runs those tests."""
 
 
 def main(targets: Sequence[str] = TARGETS) -> int:
-    """Run the targets that have not passed. Return 0 only if all of `TARGETS` have, without skips."""
+    """Run the targets that have not passed. Return 0 only if all of `TARGETS` have, without unexpected skips."""
     if changes := _git("status", "--porcelain"):
         print(
             f"Only committed files are tested. Commit or stash these changes first:\n{changes}",
@@ -80,9 +83,18 @@ def _run_target(folder: Path, target: str, commit: str) -> None:
     environment = os.environ | {"PYTEST_ADDOPTS": shlex.quote(f"--resume={tests_file}")}
     result = subprocess.run(["make", target, "ONLY=", "OLD=", "NEW=", "QUICK="], env=environment, check=False)
 
-    has_skips = "skipped" in read_outcomes(tests_file).values()
-    outcome = "failed" if result.returncode else "incomplete" if has_skips else "passed"
+    outcome = "failed" if result.returncode else "incomplete" if _unexpected_skips(tests_file, target) else "passed"
     record_outcome(folder / TARGETS_FILE, target, outcome)
+
+
+def _unexpected_skips(tests_file: Path, target: str) -> set[str]:
+    skipped = {name for name, outcome in read_outcomes(tests_file).items() if outcome == "skipped"}
+    if not skipped or target not in EXPECTED_SKIPS:
+        return skipped
+
+    log = tests_file.with_suffix(".log").read_text(encoding="utf-8")
+    reasons = dict(re.findall(r"^=== skipped: (.+)\n((?:.+\n)+)", log, flags=re.MULTILINE))
+    return {name for name in skipped if EXPECTED_SKIPS[target] not in reasons.get(name, "")}
 
 
 def _outcome(folder: Path, target: str) -> str:

@@ -69,6 +69,14 @@ def test_only_what_has_not_passed_runs_again(run, monkeypatch):
     assert "needs root" in next(Path("build").rglob("test-long.log")).read_text()
 
 
+def test_only_the_skips_that_a_target_expects_let_it_pass(run, monkeypatch):
+    monkeypatch.setattr(release, "EXPECTED_SKIPS", {"test-long": "needs torch"})
+    assert run("skip") == (1, "incomplete 1 passed, 1 skipped skipped: test_example.py::test_second")
+
+    monkeypatch.setattr(release, "EXPECTED_SKIPS", {"test-long": "needs root"})
+    assert run("skip") == (0, "passed 1 passed, 1 skipped skipped: test_example.py::test_second")
+
+
 def test_a_change_must_be_committed_and_tested_again(run):
     assert run() == (0, "passed 2 passed")
 
