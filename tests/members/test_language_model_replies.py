@@ -10,7 +10,7 @@ import pytest
 import yaml
 
 import coe
-from coe.members.hub.quantization import check_nodes_can_load
+from coe.members.hub.quantization import missing_package_warning
 from coe.members.hub.replies import ReplySample, find_mention
 from coe.members.hub.reply_check import _remedy
 from coe.members.hub.source import Source
@@ -231,15 +231,16 @@ def test_a_quantized_checkpoint_that_torch_cannot_load_is_refused(tmp_path):
         runner.inner.load()
 
 
-def test_a_logged_quantized_checkpoint_is_planned_but_cluster_files_need_its_package(tmp_path, monkeypatch):
+def test_a_logged_quantized_checkpoint_is_planned_and_cluster_files_name_its_package(tmp_path, monkeypatch):
     write_quantized(tmp_path / "large")
     monkeypatch.setattr(TransformersRunner, "is_too_large", lambda _: True)
     classes = {"safe": "film", "unsafe": "card"}
     project = open_project(tmp_path, classes, {"answers": "verdict"}, machines=["aws/g6.xlarge"])
 
     assert "quantized_checkpoint" in [note.code for note in project.check().notes]
-    with pytest.raises(coe.InvalidInput, match=r"requirements.txt lists gptqmodel.*quant_method: awq.*vllm serve"):
-        write_cluster_files(project, tmp_path / "cluster")
+    notes = write_cluster_files(project, tmp_path / "cluster")
+    assert any("without gptqmodel, because it is quantized with awq" in note for note in notes)
+    assert (tmp_path / "cluster/rayservice.yaml").is_file()
 
     (tmp_path / "requirements.txt").write_text("# for the guard\nGPTQModel>=5\n")
-    check_nodes_can_load(Source(project.pool.members[0], tmp_path))
+    assert not missing_package_warning(Source(project.pool.members[0], tmp_path))

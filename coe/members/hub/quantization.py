@@ -40,11 +40,16 @@ def _nodes_can_load(source: Source) -> bool:
     return False
 
 
-def check_nodes_can_load(source: Source) -> None:
-    """Raise `InvalidInput` if nodes that install only the project's `requirements.txt` cannot load a model."""
-    if not _nodes_can_load(source):
-        package = _packages(quantization_method(source))[0]
-        raise quantized_error(source, f"so the nodes cannot load it unless requirements.txt lists {package}")
+def missing_package_warning(source: Source) -> str:
+    """Return a warning if `requirements.txt` lacks the package that loads a model, or else an empty string."""
+    if _nodes_can_load(source):
+        return ""
+
+    method = quantization_method(source)
+    return (
+        f"the nodes cannot load {source.member.name} without {_packages(method)[0]}, because it is quantized with"
+        f" {method}: add that package to requirements.txt, unless your image has it"
+    )
 
 
 def quantized_error(source: Source, rule: str) -> InvalidInput:

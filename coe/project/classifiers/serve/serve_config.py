@@ -16,7 +16,7 @@ from coe.deploy.package import IN_IMAGE, left_out
 from coe.deploy.package_reuse import content_digests
 from coe.errors import InvalidInput, Problem
 from coe.members.checks.self_check import Samples
-from coe.members.hub.quantization import check_nodes_can_load
+from coe.members.hub.quantization import missing_package_warning
 from coe.members.hub.source import Source
 from coe.members.remote import is_uri
 from coe.members.server_entry import server_of
@@ -122,9 +122,6 @@ def write_cluster_files(project: ClassifierProject, folder: Path) -> tuple[str, 
     """Write the files that launch the plan's nodes and serve it, and return notes for the user."""
     refuse_own_folder(project, folder)
     plan = project.plan()
-    for member in plan.pool.members:
-        if member.runner == "transformers" and member.name in plan.cascade.members:
-            check_nodes_can_load(Source(member, project.folder))
 
     # A single router that shares its node with models stays on the head.
     router = plan.router
@@ -152,6 +149,9 @@ def _server_notes(project: ClassifierProject, plan: Plan) -> Iterator[str]:
         if member.runner == SERVER_RUNNER and not (project.folder / REQUIREMENTS).is_file():
             program = Command.read(server_of(member).serve or "").words[0]
             yield f"the nodes need {program} for {member.name}: list its package in the project's {REQUIREMENTS}"
+        runs_in_torch = member.runner == "transformers" and member.name in plan.cascade.members
+        if runs_in_torch and (warning := missing_package_warning(Source(member, project.folder))):
+            yield warning
         if member.runner == HOSTED_RUNNER and urlsplit(member.options["base_url"]).hostname in LOOPBACKS:
             yield f"the routers' nodes must reach {member.name} at {member.options['base_url']}, which is local to each"
         if member.runner == DEPLOYMENT_RUNNER and member.name in plan.cascade.members:
