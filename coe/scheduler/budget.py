@@ -3,7 +3,7 @@
 Each cascade is priced as it would be without a budget. So a larger budget never gives a less accurate cascade.
 
 A budget limits rent and fees. So a cascade is affordable if its plan with the lowest rent is, and that plan is served
-if the one with the lowest invoice rents too much.
+if the one with the lowest invoice rents too much. An autoscaler's ceiling in dollars has the same fallback.
 """
 
 from __future__ import annotations
@@ -20,6 +20,7 @@ from coe.cost.item_work import relative_work, with_work
 from coe.cost.model import HOURS_PER_MONTH, SECONDS_PER_HOUR, unit_costs
 from coe.errors import Infeasible, InvalidInput
 from coe.report.money import dollars, monthly
+from coe.router.scaling import USD_TOLERANCE, planned_rent_usd_per_hour
 from coe.scheduler.request import PlanRequest
 from coe.types import Cascade, Plan
 from coe.types.workloads import Budget
@@ -44,7 +45,34 @@ def plan_within_budget(request: PlanRequest, budget: Budget, plan_for: Planner) 
             plan = plan_for(request.for_cascades(cascade))
             if monthly(plan).usd <= budget.monthly_usd(_queries_per_month(request)) + _CENT:
                 return plan
-    return plan_for(by_rent.for_cascades(cascade))
+    return _plan_with_lowest_rent(request.for_cascades(cascade), plan_for)
+
+
+def plan_within_ceiling(request: PlanRequest, max_usd_per_hour: float, plan_for: Planner) -> Plan:
+    """Return the plan with the lowest invoice, or that with the lowest rent if the former's peak exceeds a ceiling."""
+    request = replace(request, max_rent_usd_per_hour=None)
+    plan = plan_for(request)
+    rent_usd_per_hour = planned_rent_usd_per_hour(plan)
+    if rent_usd_per_hour <= max_usd_per_hour + USD_TOLERANCE or request.for_lowest_rent().prices == request.prices:
+        return plan
+
+    with suppress(Infeasible):
+        by_rent = _plan_with_lowest_rent(request, plan_for)
+        if planned_rent_usd_per_hour(by_rent) <= rent_usd_per_hour + USD_TOLERANCE:
+            return by_rent
+    return plan
+
+
+def _plan_with_lowest_rent(request: PlanRequest, plan_for: Planner) -> Plan:
+    """Return the plan that is chosen without regard to disks and addresses. Its invoice still includes them."""
+    plan = plan_for(request.for_lowest_rent())
+
+    listed = {offer.node_type: offer for offer in request.prices.offers}
+    offers = []
+    for offer in plan.offers:
+        charged = listed.get(offer.node_type) or request.account.with_charges([offer])[0]
+        offers.append(offer.model_copy(update={"own_charges_usd_per_hour": charged.own_charges_usd_per_hour}))
+    return plan.model_copy(update={"offers": tuple(offers)})
 
 
 def _queries_per_month(request: PlanRequest) -> float:

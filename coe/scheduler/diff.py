@@ -3,9 +3,10 @@
 from __future__ import annotations
 
 import math
-from collections.abc import Iterator, Sequence
+from collections.abc import Iterator, Mapping, Sequence
 from dataclasses import dataclass
 
+from coe.cost.increase import FleetCost
 from coe.cost.model import HOURS_PER_MONTH
 from coe.types import Certificate, CostLine, Placement, Plan, PredictedCost
 
@@ -65,6 +66,16 @@ def diff(before: Plan, after: Plan, names: tuple[str, str] = ("before", "after")
         placements=tuple(_placement_changes(before, after)),
         promises=tuple(_property_changes(before, after)),
     )
+
+
+def fleet_cost(plan: Plan) -> FleetCost:
+    """Return what a cost gate compares of a plan."""
+    counts: Mapping[str, float] = plan.node_counts
+    if plan.month is not None:
+        counts = {name: hours / HOURS_PER_MONTH for name, hours in plan.month.served.node_hours.items()}
+
+    nodes = [(plan.offer(name), count) for name, count in counts.items()]
+    return FleetCost(_mean_cost(plan).usd_per_hour_allocation, nodes, plan.mean_rate_per_s)
 
 
 def _mean_cost(plan: Plan) -> PredictedCost:

@@ -34,6 +34,7 @@ class PlanRequest(PlanningInputs):
     Attributes:
         cascades: The cascades to choose from, with the cheapest calls first; with a budget, the most accurate first.
         budget: If set, the first cascade that it pays for is chosen, and not the cheapest.
+        max_rent_usd_per_hour: The peak rent above which the rent is minimized, instead of the invoice.
         baseline_profiles: The models' profiles as their owner runs them, if coe serves some in a faster engine.
         load: The load over time, whose peak is the workload's rate. None is a constant load.
         scaling: The autoscaling settings, or None for a fixed fleet.
@@ -58,6 +59,7 @@ class PlanRequest(PlanningInputs):
 
     cascades: tuple[Cascade, ...]
     budget: Budget | None = None
+    max_rent_usd_per_hour: float | None = None
     baseline_profiles: Profiles | None = None
     load: LoadCurve | None = None
     scaling: Scaling | None = None

@@ -12,7 +12,7 @@ from coe.planner.candidates import PlacedCandidate
 from coe.planner.plan_builder import build_plan
 from coe.report.money import SAME, monthly_invoice_usd
 from coe.scheduler.baseline import choose_baselines
-from coe.scheduler.budget import plan_within_budget
+from coe.scheduler.budget import plan_within_budget, plan_within_ceiling
 from coe.scheduler.fleet import FleetResult, cheapest_fleet
 from coe.scheduler.headroom import TARGETS, can_trace_choose_target
 from coe.scheduler.infeasibility import explain_no_fleet
@@ -41,6 +41,8 @@ def schedule(request: PlanRequest) -> Plan:
     """
     if request.budget is not None:
         return plan_within_budget(request, request.budget, schedule)
+    if request.max_rent_usd_per_hour is not None:
+        return plan_within_ceiling(request, request.max_rent_usd_per_hour, schedule)
 
     plan = _unmonitored_plan(request)
     plan = with_monitoring(plan, request, _unmonitored_plan)

@@ -54,6 +54,8 @@ class Trial:
     audits: Audits | None = None
     engine: Engine = "auto"
     warm_up_s: float = 0.0
+    listed_types: tuple[str, ...] = ()
+    """The project's instance types. A scenario may name them even if this plan does not use them."""
 
     def __post_init__(self) -> None:
         if self.engine == "compiled" and (what := self.needs_router):
@@ -98,17 +100,39 @@ class Trial:
             found = compiled.run_compiled(self.plan, self.profiles, self.predictions, arrival_s, **options)  # type: ignore[arg-type]
             records = tuple(compiled.records_of(self.plan, self.predictions, found)) if with_records else ()
             return TrialRun(found.figures, records, engine="compiled")
+
+        scenario, warnings = self._applicable_scenario()
         served = run_routers(
             self.plan,
             self.profiles,
             self.predictions,
             arrival_s,
-            self.scenario,
+            scenario,
             audits=self.audits,
             progress=progress,
             **options,  # type: ignore[arg-type]
         )
-        return TrialRun(served.figures, served.records if with_records else (), served.events, engine="router")
+        records = served.records if with_records else ()
+        return TrialRun(served.figures, records, served.events, engine="router", warnings=warnings)
+
+    def _applicable_scenario(self) -> tuple[Scenario | None, tuple[str, ...]]:
+        """Return the scenario to run, and a warning for each failure of an instance type that the plan lacks."""
+        if self.scenario is None:
+            return None, ()
+
+        failures = self.scenario.failures
+        planned = [nodes.node_type for nodes in self.plan.rentable_nodes]
+        failing = {loss.node_type for loss in failures.losses} | {shortage.node_type for shortage in failures.shortages}
+        warnings = tuple(
+            f"warning: the scenario's failures of {name} have no effect, because the plan has no such node. "
+            f"Set `node_type` to a planned type: {', '.join(planned)}"
+            for name in sorted(failing.difference(planned))
+        )
+
+        unused = set(self.listed_types).difference(planned)
+        shortages = tuple(shortage for shortage in failures.shortages if shortage.node_type not in unused)
+        failures = failures.model_copy(update={"shortages": shortages})
+        return self.scenario.model_copy(update={"failures": failures}), warnings
 
 
 @dataclass(frozen=True)
@@ -119,6 +143,7 @@ class TrialRun:
     records: tuple[Record, ...] = ()
     happened: tuple[tuple[float, str], ...] = ()
     engine: Literal["compiled", "router"] = "router"
+    warnings: tuple[str, ...] = ()
 
 
 @dataclass(frozen=True)
@@ -146,6 +171,7 @@ class Simulation:
             + f"  engine: {IN_WORDS[first.engine]}\n"
             + _audits_in_words(self.figures, breach)
             + _happened(first.happened)
+            + "".join(f"{warning}\n" for warning in first.warnings)
         )
 
     def __str__(self) -> str:

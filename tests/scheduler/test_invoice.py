@@ -5,10 +5,13 @@ from dataclasses import replace
 import pytest
 
 import coe
+from coe.cost.increase import invoice_exemption
 from coe.errors import Infeasible
+from coe.project.classifiers.check.fleet_notes import fleet_notes
 from coe.project.file import ProjectFile
 from coe.project.offers import offers_of
 from coe.report.money import monthly, monthly_invoice_usd
+from coe.scheduler.diff import fleet_cost
 from coe.scheduler.effort import Effort
 from coe.scheduler.schedule import schedule
 from coe.types import Profiles, Scaling
@@ -73,6 +76,46 @@ def test_a_budget_limits_the_rent_and_keeps_every_plan_that_it_pays_for(usd, nod
     plan = schedule(request_on(coe.machines(SMALL_IS_CHEAPER), RATE_PER_S, budget=Budget(usd=usd)))
 
     assert plan.node_counts == nodes
+    assert monthly_invoice_usd(plan) == pytest.approx(monthly(plan).usd + NODE_USD * sum(nodes.values()))
+
+
+@pytest.mark.parametrize(
+    ("usd", "nodes"), [(0.7, {"c7i.4xlarge": 1}), (0.65, {"c7i.large": 8}), (0.5, {"c7i.large": 8})]
+)
+def test_a_ceiling_gets_the_lowest_rent_only_if_it_needs_it(usd, nodes):
+    plan = schedule(request_on(coe.machines(SMALL_IS_CHEAPER), RATE_PER_S, max_rent_usd_per_hour=usd))
+
+    assert plan.node_counts == nodes
+    assert monthly_invoice_usd(plan) == pytest.approx(monthly(plan).usd + NODE_USD * sum(nodes.values()))
+
+
+def test_a_ceiling_below_the_only_node_gets_a_warning():
+    plan = schedule(request_on(coe.machines(SMALL_IS_CHEAPER), RATE_PER_S))
+    (note,) = fleet_notes(plan, Scaling(max_cost="$0.65/h"))
+
+    assert note.code == "max_cost_below_plan"
+    assert "max_cost: $0.70/h" in note
+
+
+@pytest.mark.parametrize(
+    ("keys", "passes"),
+    [
+        ({"machines": SMALL_IS_CHEAPER}, True),
+        ({"machines": [{"aws/c7i.4xlarge": 0.85}]}, False),
+        ({"machines": [{"aws/c7i.large": 0.0845}]}, False),
+        (
+            {"machines": SMALL_IS_CHEAPER[1:], "service": {"billing": {"usd_per_month": {"disks": 0, "addresses": 0}}}},
+            False,
+        ),
+    ],
+    ids=["lower invoice", "higher invoice", "same nodes at a higher price", "free disks"],
+)
+def test_a_gate_passes_a_higher_rent_only_if_saved_disks_pay_for_it(keys, passes):
+    before = fleet_cost(schedule(request_on(coe.machines(SMALL_IS_CHEAPER[:1]), RATE_PER_S)))
+    after = fleet_cost(schedule(request_on(offers_in(**keys), RATE_PER_S)))
+
+    assert after.usd_per_hour > 1.05 * before.usd_per_hour
+    assert bool(invoice_exemption(before, after, 0.05)) == passes
 
 
 def test_the_smallest_budget_is_the_lowest_rent():

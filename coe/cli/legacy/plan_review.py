@@ -43,11 +43,14 @@ def diff(
     max_increase: Annotated[str | None, typer.Option("--fail-if-cost-increases", metavar="P%")] = None,
 ) -> None:
     """Compare two plans. Superseded by coe plan --against OLD."""
+    from coe.cost.increase import invoice_exemption
     from coe.scheduler.diff import diff as compare_plans
-    from coe.scheduler.diff import format_diff
+    from coe.scheduler.diff import fleet_cost, format_diff
 
     allowed = math.inf if max_increase is None else _parse_increase(max_increase)
-    changes = compare_plans(files.read(before, Plan), files.read(after, Plan), (str(before), str(after)))
+    old = files.read(before, Plan)
+    new = files.read(after, Plan)
+    changes = compare_plans(old, new, (str(before), str(after)))
 
     if output_format == "json":
         print(json.dumps(asdict(changes), indent=2))
@@ -57,6 +60,10 @@ def diff(
         print(format_diff(changes), end="")
 
     if changes.cost_increase > allowed + _ROUNDING_TOLERANCE:
+        if exemption := invoice_exemption(fleet_cost(old), fleet_cost(new), allowed):
+            typer.echo(exemption, err=True)
+            return
+
         message = f"the cost per query rose by {changes.cost_increase:.1%}, more than the allowed {allowed:.1%}"
         raise GateExceeded([message])
 

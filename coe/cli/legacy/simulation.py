@@ -138,7 +138,7 @@ def simulate(
 
     if output_format == "json":
         print(json.dumps([asdict(figures) for figures in simulation.figures], indent=2))
-        say(str(simulation.verdict))
+        say("\n".join([*simulation.runs[0].warnings, str(simulation.verdict)]))
     else:
         comparison = "" if measured is None else format_comparison(simulation.figures, measured)
         print(f"{simulation.text(breach)}{comparison}{simulation.verdict}")

@@ -167,7 +167,8 @@ class Classifiers(ProjectKind):
         simulation = Simulation(trial.plan, (run,))
         failure = None if simulation.verdict.kept else GateExceeded([str(simulation.verdict)])
         if options.as_json:
-            return Output(verbatim=json_text([{**asdict(run.figures), "engine": run.engine}]), failure=failure)
+            figures = json_text([{**asdict(run.figures), "engine": run.engine}])
+            return Output(verbatim=figures, notes=run.warnings, failure=failure)
         return Output(verbatim=str(simulation), failure=failure)
 
     def dashboard(self, load_per_s: float | None) -> Callable[[Notify], None]:
@@ -198,7 +199,8 @@ class Classifiers(ProjectKind):
         rows = table.split("test" if (table.splits == "test").any() else "certification")
         rows = reweighted(rows, self.results.stages.plans.observed_reaches())
         profiles = self.results.profiles()
-        return Trial(plan, profiles, rows, scenario)
+        listed_types = tuple(offer.node_type for offer in self.results.stages.plans.prices.offers)
+        return Trial(plan, profiles, rows, scenario, listed_types=listed_types)
 
     def up(
         self, *, local: bool = False, address: str | None = None, replace: bool = False, notify: Notify = lambda _: None
@@ -333,12 +335,16 @@ def _arrival_times(options: SimulateOptions, plan: Plan) -> FloatArray:
 
 def _plan_diff(before: Plan, after: Plan, names: tuple[str, str], max_increase: float | None) -> Output:
     """Compare two plans. The output is a failure if the cost per query rose by more than `max_increase`."""
-    from coe.scheduler.diff import diff, format_diff
+    from coe.cost.increase import invoice_exemption
+    from coe.scheduler.diff import diff, fleet_cost, format_diff
 
     changes = diff(before, after, names)
 
     failure = None
     if max_increase is not None and changes.cost_increase > max_increase + 1e-9:
+        if exemption := invoice_exemption(fleet_cost(before), fleet_cost(after), max_increase):
+            return Output(verbatim=format_diff(changes), notes=[exemption])
+
         failure = GateExceeded(
             [f"the cost per query rose by {changes.cost_increase:.1%}, more than the allowed {100 * max_increase:g}%"]
         )

@@ -168,12 +168,17 @@ class SelfHosted(Gateway):
 
 def _difference(older: Path, forecast: Forecast, max_increase: float | None) -> Output:
     """The differences from the forecast in a file; a failure where a request costs more than allowed."""
+    from coe.cost.increase import invoice_exemption
     from coe.servers.planning.forecast import Forecast
     from coe.servers.planning.report import difference_text
 
     before, failure = files.read(older, Forecast), None
+    text = difference_text(before, forecast, (str(older), "now"))
     old, new = (each.saving.usd / each.load_per_s for each in (before, forecast))
     if max_increase is not None and new > old * (1 + max_increase + 1e-9):
+        if exemption := invoice_exemption(before.fleet_cost, forecast.fleet_cost, max_increase):
+            return Output(text, notes=[exemption])
+
         more = f"{new / old - 1:.1%}" if old else "an amount above zero"
         failure = GateExceeded([f"the cost per request rose by {more}, more than the allowed {100 * max_increase:g}%"])
-    return Output(difference_text(before, forecast, (str(older), "now")), failure=failure)
+    return Output(text, failure=failure)

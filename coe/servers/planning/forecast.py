@@ -6,6 +6,7 @@ import math
 from collections.abc import Iterable, Iterator
 from typing import Literal
 
+from coe.cost.increase import FleetCost
 from coe.cost.model import HOURS_PER_MONTH, SECONDS_PER_HOUR
 from coe.cost.tokens import PER_MILLION
 from coe.servers.planning.options import ServerOption, shorter_context
@@ -68,6 +69,12 @@ class Forecast(FrozenModel):
     tokens: tuple[TokenCost, ...]
     basis: tuple[str, ...]
     warnings: tuple[str, ...]
+
+    @property
+    def fleet_cost(self) -> FleetCost:
+        """What a cost gate compares: the month once the routes save."""
+        nodes = [(rented.offer, rented.count) for rented in self.saving.plan.nodes]
+        return FleetCost(self.saving.usd / HOURS_PER_MONTH, nodes, self.load_per_s)
 
 
 def forecast(routes: ServedRoutes) -> Forecast:

@@ -44,7 +44,8 @@ def fleet_notes(plan: Plan, scaling: Scaling) -> Iterator[Note]:
     if all(placement.api is not None for placement in plan.placements):
         return
 
-    yield Note("max_cost_below_plan" if _cuts_plan(plan, scaling) else "cost_ceiling", cost_ceiling_line(plan, scaling))
+    is_too_low = _cuts_plan(plan, scaling) or _exceeds_max_cost(plan, scaling)
+    yield Note("max_cost_below_plan" if is_too_low else "cost_ceiling", cost_ceiling_line(plan, scaling))
 
     fleet = Fleet.of(plan, scaling)
     for standby in plan.standbys:
@@ -93,6 +94,15 @@ def cost_ceiling_line(plan: Plan, scaling: Scaling) -> str:
     """Describe the highest rent, and how much slower than planned the models can be within it."""
     ceiling = ceiling_usd_per_hour(plan, scaling)
     planned = planned_rent_usd_per_hour(plan)
+    if _exceeds_max_cost(plan, scaling):
+        limit = scaling.max_usd_per_hour(planned)
+        rejects = (
+            f" The peak load needs ${planned:,.2f}, so queries may be rejected." if _cuts_plan(plan, scaling) else ""
+        )
+        return (
+            f"service.scaling.max_cost allows ${limit:,.2f} per hour, but the minimum replicas always run, and rent "
+            f"${ceiling:,.2f}.{rejects} List smaller types under `machines`, or {_remedy(plan, max(planned, ceiling))}."
+        )
     if _cuts_plan(plan, scaling):
         return (
             f"service.scaling.max_cost allows ${ceiling:,.2f} per hour, but the peak load needs ${planned:,.2f}, so "
@@ -118,6 +128,11 @@ def cost_ceiling_line(plan: Plan, scaling: Scaling) -> str:
 
     in_place = " in place of any `max_replicas`" if scaling.max_replicas is not None else ""
     return f"{text}: {_remedy(plan, fleet.rent_usd_per_hour(replicas))}{in_place}."
+
+
+def _exceeds_max_cost(plan: Plan, scaling: Scaling) -> bool:
+    limit = scaling.max_usd_per_hour(planned_rent_usd_per_hour(plan))
+    return limit is not None and limit < ceiling_usd_per_hour(plan, scaling) - USD_TOLERANCE
 
 
 def _cuts_plan(plan: Plan, scaling: Scaling) -> bool:

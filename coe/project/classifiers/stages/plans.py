@@ -100,8 +100,10 @@ class Plans:
         # Another load is another peak of the same shape.
         curve = self.requirements.load.with_peak(workload.rate_per_s)
         scaling = project.file.service.scaling
+        max_rent_usd_per_hour = None
         if scaling is not None:
-            # The ceiling is a reserve for surprises, and has no part in the plan or its forecast.
+            # The ceiling is a reserve for surprises. It has no part in the forecast, and a multiple limits no plan.
+            max_rent_usd_per_hour = scaling.max_usd_per_hour(planned_usd_per_hour=0) or None
             scaling = scaling.model_copy(update={"max_cost": None})
         if scaling is not None and not UTILIZATION_KEYS.isdisjoint(what_if or {}):
             scaling = scaling.model_copy(update={"target_utilization": workload.target_utilisation})
@@ -116,6 +118,7 @@ class Plans:
             pins,
             cascades=tuple(cascades) if workload.budget is None else most_accurate_first(cascades, table),
             budget=workload.budget,
+            max_rent_usd_per_hour=max_rent_usd_per_hour,
             baseline_profiles=self.timings.baseline_profiles(),
             load=None if curve.kind == "constant" else curve,
             scaling=scaling,
@@ -215,6 +218,8 @@ class Plans:
             key["monitoring"] = digest(request.has_audits, request.is_shadow)
         if request.account.quotas:  # one may cover only a type that is added for the routers
             key["quotas"] = digest(*request.account.quotas)
+        if request.max_rent_usd_per_hour is not None:
+            key["max_cost"] = digest(request.max_rent_usd_per_hour)
         if request.has_free_audits:
             key["free_audits"] = "allowed"
         if request.load is not None:
