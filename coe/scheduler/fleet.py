@@ -52,7 +52,9 @@ UTILIZATION_STEP = 0.85
 
 _MAX_TYPES = 3
 """The most instance types in a fleet beyond the latency bound."""
-_SHORTLIST_GAP = 0.02
+_MAX_EXACT_TIERS = 2
+"""With more tiers, dividing the SLO exactly takes the solver minutes, and `FleetSearch` tunes the batches anyway."""
+_FIRST_PASS_GAP = 0.02
 _MAX_REJECTIONS = 12
 _CHEAPER_USD_PER_HOUR = 10 * USD_TOLERANCE
 _SIGNIFICANT_Z = 2.0
@@ -347,10 +349,13 @@ class _Search:
             entry.result = _describe_bound(entry)
             return
 
+        shortlist = None if problem.gap else shortlisted(problem)
+        is_deep = len(problem.path) > _MAX_EXACT_TIERS and _searches_fleets(problem, self._request)
+        entry.is_shortlisted = shortlist is not None and not is_deep
+
         candidate = entry.candidate
-        if not problem.gap and (shortlist := shortlisted(problem)) is not None:
-            candidate = replace(candidate, problem=replace(shortlist, gap=_SHORTLIST_GAP))
-            entry.is_shortlisted = True
+        if is_deep or entry.is_shortlisted:
+            candidate = replace(candidate, problem=replace(shortlist or problem, gap=problem.gap or _FIRST_PASS_GAP))
 
         try:
             result, bound_usd_per_hour = self._first_accepted(candidate, budget_usd_per_hour)
