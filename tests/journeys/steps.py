@@ -46,8 +46,8 @@ def check_costs(project: JourneyProject) -> None:
     figures = run(project.folder, "check", "--json").json()
     check = project.opened.check()
 
-    # For a constant load, the command's text advises autoscaling without pricing it.
-    in_python = project.opened.estimate(is_brief=True) if project.journey.load == "constant" else check
+    # The command's text leaves out the advice that needs further plans.
+    in_python = project.opened.estimate(is_brief=True)
 
     assert figures == json.loads(json.dumps(check.as_dict()))
     assert printed.text == " ".join(str(in_python).split())

@@ -16,9 +16,12 @@ from coe.cascade.reduced import ReducedCascades
 from coe.errors import Infeasible
 from coe.planner.pins import Pin
 from coe.project.cache import ProjectCache
+from coe.project.classifiers.check import verdict
 from coe.project.classifiers.stages import cascades, plans
 from coe.project.classifiers.stages.stored_results import fingerprint_of, stored_result, unless_known_infeasible
+from coe.project.kind import PlanOptions
 from coe.project.opening import kind_of
+from coe.scheduler import schedule
 from coe.types import Scaling
 from coe.types.loads import LoadCurve
 
@@ -155,3 +158,27 @@ def test_only_json_prices_the_daily_cycle_and_the_text_keeps_its_warning(tmp_pat
     (warning,) = (line for line in str(project.check()).splitlines() if "less than this fixed fleet" in line)
     assert warning in text
     assert '"month_with_daily_cycle": {' in kind_of(project).check(as_json=True).verbatim
+
+
+@pytest.mark.slow
+def test_the_commands_leave_advice_to_whatever_reads_it(tmp_path, monkeypatch):
+    commands = kind_of(coe.open(write(tmp_path)))
+    with monkeypatch.context() as patch:
+        patch.setattr(schedule, "sensitivities", fail)
+        patch.setattr(verdict, "find_cheaper_types", fail)
+        text = commands.check().prose
+        commands.plan(PlanOptions(), print)
+
+    brief = coe.read(tmp_path / ".coe/plan.yaml")
+    complete = coe.open(tmp_path).plan()
+    assert complete == brief.model_copy(update={"loads": complete.loads, "sensitivities": complete.sensitivities})
+    assert "At other loads" in complete.explain()
+    assert "At other loads" not in brief.explain()
+
+    # Reports need the baseline at lower loads, even if the plan is deployed without its data.
+    lower_loads = [point for point in complete.loads if point.rate_per_s <= 300]
+    assert [point.single_usd_per_hour for point in brief.loads] == [point.single_usd_per_hour for point in lower_loads]
+
+    monkeypatch.setattr(plans, "schedule", fail)
+    assert commands.check().prose == text
+    assert coe.open(tmp_path).plan() == complete

@@ -95,8 +95,10 @@ class Classifiers(ProjectKind):
         if options.measure is not None:
             self.results.measure(options.measure)
 
-        current = self.results.plan()
-        plan = self.results.plan(what_if=options.what_if) if options.what_if else current
+        plans = self.results.stages.plans
+        is_brief = not (options.as_json or options.has_details or options.write)
+        current = self.results.brief_plan() if is_brief else self.results.plan()
+        plan = plans.plan(what_if=options.what_if, is_brief=is_brief) if options.what_if else current
         if options.svg is None:
             return self._output_plan(plan, current, options)
 

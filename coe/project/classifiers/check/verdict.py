@@ -6,6 +6,7 @@
 from __future__ import annotations
 
 from collections.abc import Iterator
+from dataclasses import replace
 
 from coe.cascade.certify import CERTIFICATION_SPLIT
 from coe.cascade.counts import reference_answers
@@ -69,7 +70,7 @@ def check_project(
         cascades = (error.cascade,)
         refusal = str(error)
 
-    request = stages.plans.request(cascades, load, what_if)
+    request = replace(stages.plans.request(cascades, load, what_if), is_brief=is_brief)
     plan = stages.plans.plan_for(request)
     cheapest = stages.plans.unpinned_plan(request)
     if request.budget is not None:  # from here on, "cheaper" means the same cascade for less
@@ -94,7 +95,7 @@ def check_project(
         has_cascade=len(cascades) > 1,
         classes=recalls,
         recall_losses=plan_recall_losses(file, stages, plan),
-        cheaper_types=None if refusal else find_cheaper_types(stages.plans, plan, request),
+        cheaper_types=None if refusal or is_brief else find_cheaper_types(stages.plans, plan, request),
         is_rebalanced=stages.requirements.may_be_rebalanced(),
         log_status="" if stages.students.log is None else stages.students.log.describe(),
         comparisons=hub_models.pipeline_comparisons(project, pool),

@@ -74,14 +74,17 @@ class Plans:
         offers = tuple(offer for offer in prices.offers if offer.region == self.region)
         return prices.model_copy(update={"offers": offers})
 
-    def plan(self, *, load: Load = None, what_if: WhatIf = None) -> Plan:
+    def plan(self, *, load: Load = None, what_if: WhatIf = None, is_brief: bool = False) -> Plan:
         """Return the cheapest plan of the certified cascades that the key `placement` allows.
+
+        With `is_brief`, it may lack its sensitivities and its cost at other loads.
 
         Raises:
             Infeasible: No plan meets all requirements.
             NotCertified: The explicit cascade fails certification.
         """
-        return self.plan_for(self.request(self.cascades.certified(), load, what_if))
+        request = self.request(self.cascades.certified(), load, what_if)
+        return self.plan_for(replace(request, is_brief=is_brief))
 
     def unmonitored_plan(self) -> Plan:
         """Return `plan` without an audit tier or shadow mode, which only a service needs."""
@@ -228,6 +231,8 @@ class Plans:
             key["scaling"] = digest(request.scaling.fingerprint(), can_choose_floor(request.scaling))
         if (scaling := self.project.file.service.scaling) is not None and scaling.max_cost is not None:
             key["standbys"] = "required"  # A plan that an earlier release has stored has none.
+        if request.is_brief and not self.project.cache.is_fresh(name, key):  # a complete plan does as well
+            key["reasons"] = "brief"
         return self.project.cache.get(
             name, key, compute=compute, read=lambda path: files.read(path, Plan), write=files.write
         )
