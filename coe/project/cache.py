@@ -15,13 +15,13 @@ from pathlib import Path
 from typing import Any, TypeVar, cast
 
 from coe.errors import CoeError, InvalidInput, Problem, check_version
+from coe.project.layout import MANIFEST, entry_of
 from coe.storage import files
 from coe.storage.permissions import PRIVATE, private_folder
 from coe.storage.versioned import VERSION
 from coe.utils.release import release_id
 
 FOLDER = PRIVATE
-MANIFEST = "made.json"
 
 T = TypeVar("T")
 
@@ -45,7 +45,8 @@ class ProjectCache:
         private_folder(self.folder)
 
     def path(self, name: str) -> Path:
-        """Return the path of a file in the cache."""
+        """Return the path of a file in `.coe`. It must be declared in `coe.project.layout`."""
+        entry_of(name)
         return self.folder / name
 
     def make_folder(self) -> None:

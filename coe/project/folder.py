@@ -5,12 +5,14 @@ from __future__ import annotations
 import re
 import unicodedata
 from collections.abc import Callable, Iterator
-from contextlib import contextmanager
+from contextlib import contextmanager, suppress
+from functools import partial
 from pathlib import Path
 from typing import TYPE_CHECKING
 
 from coe.project.cache import ProjectCache, digest
 from coe.project.file import FILE, ProjectFile, read_project
+from coe.project.lock import hold_lock
 from coe.types.base import NAME
 from coe.utils.progress import Activity, Announcement
 
@@ -82,6 +84,16 @@ class ProjectFolder:
         from coe.project.project_data import ProjectData  # imports the table readers
 
         return ProjectData(self.folder, tuple(self.data_files))
+
+
+@contextmanager
+def locked(project: ProjectFolder, purpose: str) -> Iterator[None]:
+    """Hold the project's lock. Other processes wait, and show `purpose`, such as ``coe check``."""
+    with suppress(OSError):  # a read-only folder
+        project.cache.make_folder()
+
+    with hold_lock(project.cache.folder, purpose, partial(announce, project)):
+        yield
 
 
 def location(project: ProjectFolder, key: str = "") -> str:

@@ -107,6 +107,7 @@ LAZY_KINDS = {
     "job": "coe.types.jobs:Job",
     "deployment": "coe.project.classifiers.deployment_record:DeploymentRecord",
     "round": "coe.project.classifiers.stages.round_files:RoundSettings",
+    "rounds": "coe.project.rounds:Rounds",
     "student": "coe.students.training:StudentRecord",
 }
 """Further kinds, whose classes are imported only when `read_any` meets such a file."""

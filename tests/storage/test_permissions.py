@@ -38,7 +38,7 @@ COSTS = Costs(source="my bill", per_call={"small": 0.1})
 def test_what_a_project_keeps_is_for_its_owner_alone(tmp_path: Path) -> None:
     tmp_path.chmod(0o755)
     cache = ProjectCache(tmp_path)
-    cache.store("past/costs.yaml", {}, lambda path: files.write(path, COSTS))
+    cache.store("results/costs.yaml", {}, lambda path: files.write(path, COSTS))
     with_calls = Ledger(cache.path("ledger/one.jsonl"), "f" * 64, 0.0)
     with_calls.close()
     assert cache.path("ledger").is_dir()
@@ -118,9 +118,9 @@ def test_a_project_that_is_shared_on_purpose_stays_shared(tmp_path: Path) -> Non
     (tmp_path / ".coe").mkdir()
     (tmp_path / ".coe").chmod(0o2750)
     cache = ProjectCache(tmp_path)
-    cache.store("costs.yaml", {}, lambda path: files.write(path, COSTS))
+    cache.store("plan.yaml", {}, lambda path: files.write(path, COSTS))
     assert mode(cache.folder) == 0o2750
-    assert mode(cache.path("costs.yaml")) == 0o640
+    assert mode(cache.path("plan.yaml")) == 0o640
 
 
 def test_the_ledger_alone_can_be_shared(tmp_path: Path) -> None:
@@ -129,8 +129,8 @@ def test_the_ledger_alone_can_be_shared(tmp_path: Path) -> None:
     Ledger(cache.path("ledger/one.jsonl"), "f" * 64, 0.0).close()
     cache.folder.chmod(0o2710)
     cache.path("ledger").chmod(0o2750)
-    ProjectCache(tmp_path).store("costs.yaml", {}, lambda path: files.write(path, COSTS))
+    ProjectCache(tmp_path).store("plan.yaml", {}, lambda path: files.write(path, COSTS))
     Ledger(cache.path("ledger/two.jsonl"), "f" * 64, 0.0).close()
-    assert [mode(cache.path(n)) for n in (".", "costs.yaml", "ledger", "ledger/two.jsonl")] == [
+    assert [mode(cache.folder / n) for n in (".", "plan.yaml", "ledger", "ledger/two.jsonl")] == [
         0o2710, 0o600, 0o2750, 0o640
     ]  # fmt: skip

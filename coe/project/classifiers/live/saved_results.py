@@ -6,10 +6,10 @@ import shutil
 from collections.abc import Iterator
 from pathlib import Path
 
-from coe.project.cache import MANIFEST
 from coe.project.classifiers.deployment_record import RECORD_FILE
 from coe.project.classifiers.stages.error_budget import LOOKS_FILE, SAMPLES_FILE
 from coe.project.folder import ProjectFolder
+from coe.project.layout import MANIFEST
 from coe.project.project_data import EXPORTS
 from coe.storage.permissions import private_folder
 from coe.types.pool import STUDENTS
