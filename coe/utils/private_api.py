@@ -10,6 +10,7 @@ Names are imported on first access, because the gateway runs without Ray and imp
 
 from __future__ import annotations
 
+import copy
 import gc
 import inspect
 import sys
@@ -242,6 +243,17 @@ def max_replicas_per_node(deployment: Any) -> int | None:
 def autoscaling_config(deployment: Any) -> Any:
     """Return a deployment's `AutoscalingConfig`, or None if its number of replicas is fixed."""
     return deployment._deployment_config.autoscaling_config
+
+
+def with_fixed_replicas(deployment: Any, count: int) -> Any:
+    """Return a copy of a deployment with a fixed number of replicas.
+
+    Unlike `Deployment.options`, this accepts 0, and does not unpickle the code, which may be that of another release.
+    """
+    resized = copy.copy(deployment)
+    changes = {"num_replicas": count, "autoscaling_config": None}
+    resized._deployment_config = deployment._deployment_config.model_copy(update=changes)
+    return resized
 
 
 def running_deployment(name: str, info: Any) -> Any:

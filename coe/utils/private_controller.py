@@ -132,6 +132,44 @@ def restart_replica(application: str, deployment: str, replica: str) -> None:
     _call(stop)
 
 
+def stop_replica(application: str, deployment: str, replica: str) -> None:
+    """Stop a replica gracefully. If Ray Serve replaces it, the successor has the deployment's latest version."""
+    replica_id = private_api.ReplicaID(replica, private_api.DeploymentID(deployment, application))
+
+    def stop(controller: Any) -> None:
+        state = controller.deployment_state_manager._deployment_states[replica_id.deployment_id]
+        state.stop_replicas([replica_id])
+
+    _call(stop)
+
+
+def deployment_replicas(application: str) -> dict[str, dict[str, Any]]:
+    """Return the status, target and replicas of an application's deployments. Ray's details omit replicas' versions."""
+
+    def describe(replica: Any, target_version: Any) -> dict[str, Any]:
+        return {
+            "id": replica.replica_id.unique_id,
+            "state": replica.actor_details.state.value,
+            "node_id": replica.actor_node_id or "",
+            "is_outdated": replica.version.requires_actor_restart(target_version),
+            "options": replica.version.ray_actor_options or {},
+            "max_per_node": replica.version.max_replicas_per_node,
+        }
+
+    def read(controller: Any) -> dict[str, dict[str, Any]]:
+        return {
+            key.name: {
+                "status": state.curr_status_info.status.value,
+                "target": state.target_num_replicas,
+                "replicas": [describe(replica, state.target_version) for replica in state._replicas.get()],
+            }
+            for key, state in controller.deployment_state_manager._deployment_states.items()
+            if key.app_name == application
+        }
+
+    return _call(read)
+
+
 def deployment_statuses(application: str) -> dict[str, str]:
     """Return the status of each of an application's deployments, even while Ray Serve rebuilds it."""
 

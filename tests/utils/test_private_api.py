@@ -357,7 +357,8 @@ def test_serve_run_has_the_parameters_that_the_builder_reads():
         ("deployment_state:DeploymentState", "_replicas target_version target_num_replicas stop_replicas deleting"),
         ("deployment_state:DeploymentState", "migrate_replicas_on_draining_nodes get_running_replica_ids"),
         ("deployment_state:DeploymentState", "curr_status_info"),
-        ("deployment_state:DeploymentReplica", "actor_details version actor_node_id"),
+        ("deployment_state:DeploymentReplica", "actor_details version actor_node_id replica_id"),
+        ("version:DeploymentVersion", "requires_actor_restart ray_actor_options max_replicas_per_node"),
         ("application_state:ApplicationStateManager", "_application_states get_external_scaler_enabled"),
         ("application_state:ApplicationStateManager", "save_checkpoint"),
         ("application_state:ApplicationState", "deploy_app"),
@@ -429,6 +430,22 @@ def test_a_replica_whose_migration_is_canceled_keeps_running(monkeypatch, cause)
         deployment.state._target_state.version = "2"
 
     assert deployment.state_after(private_controller.MIGRATION_S if cause == "timeout" else 1) == ReplicaState.RUNNING
+
+
+def test_an_update_can_stop_the_only_replica(monkeypatch):
+    deployment = Deployment(monkeypatch)
+    private_controller.stop_replica("shop", "model", "old")
+
+    assert deployment.state_after(1) == ReplicaState.STOPPING
+
+
+def test_a_deployment_reaches_the_controller_with_zero_replicas_and_the_same_version():
+    scaled = api.with_version(serve.deployment(name="model", num_replicas="auto")(lambda: None), "1")
+    version = api.deployment_version(api.with_fixed_replicas(scaled, 0))
+    received = api.DeploymentConfig.from_proto_bytes(version.deployment_config.to_proto_bytes())
+
+    assert (version.code_version, received.num_replicas, received.autoscaling_config) == ("1", 0, None)
+    assert api.autoscaling_config(scaled) is not None
 
 
 def test_the_only_replica_is_not_restarted(monkeypatch):
