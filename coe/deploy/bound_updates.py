@@ -23,7 +23,14 @@ from coe.cluster.keeper import KEEPER
 from coe.deploy import applications, service
 from coe.deploy.blueprint import Blueprint
 from coe.deploy.config_updates import rebuild
-from coe.deploy.rolling_update import has_surge, is_bound_router, is_serving, replaces_replicas, update_in_steps
+from coe.deploy.rolling_update import (
+    has_surge,
+    is_bound_router,
+    is_serving,
+    replaces_replicas,
+    update_at_once,
+    update_in_steps,
+)
 from coe.errors import Unavailable
 from coe.router.balancing import ROUTER
 from coe.utils.private_api import (
@@ -104,18 +111,20 @@ def _update_cascade(application: BuiltApplication, prefix: str, command: str, no
     after = replace(application, deployments=deployments, ingress_deployment_name=prefix + ROUTER)
 
     # A module may also bind projects for other applications than the one that a config file deploys.
-    is_running = _projects_of(running) == _projects_of(deployments) and is_serving(running, replica_counts(name))
-    if not is_running or not replaces_replicas(running, after.deployments):
+    if _projects_of(running) != _projects_of(deployments) or not replaces_replicas(running, after.deployments):
+        return False
+
+    # An application that is being deleted has no deployments to keep.
+    statuses = deployment_statuses(name)
+    if after.ingress_deployment_name not in statuses:
         return False
 
     # No step would complete beside a broken deployment, and this update may be its repair. The steps resume an
     # update whose new replicas started beside the old ones.
-    statuses = deployment_statuses(name)
     resumed = {deployment.name for deployment in running if has_surge(deployment)}
     broken = [f"{key} is {status}" for key, status in statuses.items() if status not in _WORKING and key not in resumed]
     if broken:
         notify(f"restarting all changed models at once, because {', '.join(broken)}")
-        return False
 
     def submit(step: BuiltApplication) -> None:
         submit_beside(name, step.deployments, kept=[key for key in statuses if not _is_of_cascade(key, prefix)])
@@ -123,7 +132,10 @@ def _update_cascade(application: BuiltApplication, prefix: str, command: str, no
     def wait() -> None:
         service.wait_until_ready(name, "", is_partial=True, command=command)
 
-    update_in_steps(running, after, submit, wait, notify)
+    if broken or not is_serving(running, replica_counts(name)):
+        update_at_once(after, submit, notify)
+    else:
+        update_in_steps(running, after, submit, wait, notify)
     return True
 
 

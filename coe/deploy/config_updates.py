@@ -26,7 +26,7 @@ from ray.serve.schema import ServeApplicationSchema
 
 from coe.deploy import applications, service
 from coe.deploy.blueprint import Blueprint
-from coe.deploy.rolling_update import is_serving, replaces_replicas, update_in_steps
+from coe.deploy.rolling_update import is_serving, replaces_replicas, update_at_once, update_in_steps
 from coe.errors import InvalidInput, Problem
 from coe.utils.private_api import build_app, keep_versions, replica_counts, with_config_overrides
 
@@ -103,7 +103,8 @@ def prepare_update(blueprint: Blueprint, entry: ServeApplicationSchema, log: Cal
 def _restart_in_steps(blueprint: Blueprint, entry: ServeApplicationSchema, log: Callable[[str], None]) -> bool:
     """Replace the running replicas that have changed, and return whether there were any."""
     running = applications.submitted_deployments(entry.name)
-    if not is_serving(running, replica_counts(entry.name)):
+    replicas = replica_counts(entry.name)
+    if not any(replicas.values()):
         return False
 
     after = build_app(
@@ -120,5 +121,8 @@ def _restart_in_steps(blueprint: Blueprint, entry: ServeApplicationSchema, log: 
     def wait() -> None:
         service.wait_until_ready(entry.name, "", is_partial=True, command="serve deploy")
 
-    update_in_steps(running, after, applications.submit, wait, log)
+    if is_serving(running, replicas):
+        update_in_steps(running, after, applications.submit, wait, log)
+    else:
+        update_at_once(after, applications.submit, log)
     return True

@@ -111,6 +111,13 @@ def update_in_steps(
         wait()
 
 
+def update_at_once(
+    after: BuiltApplication, submit: Callable[[BuiltApplication], None], notify: Callable[[str], None]
+) -> None:
+    """Start all changes to a broken application, and make room for them. Ray Serve reports whether they repair it."""
+    update_in_steps([], after, submit, lambda: None, notify)
+
+
 def _wait_for_new_replicas(change: Changeover, notify: Callable[[str], None]) -> set[str]:
     """Wait for the models of the first step, and return those that need the place of running replicas."""
     watched = {name for name in change.beside if "@" in name}

@@ -91,7 +91,7 @@ def test_a_first_deployment_takes_no_step(cluster):
 def test_the_repair_of_a_broken_deployment_waits_for_no_step(cluster, broken):
     cluster.statuses[broken] = "DEPLOY_FAILED"
 
-    assert cluster.run(version(*NAMES)) == []
+    assert cluster.run(version(*NAMES)) == [set(NAMES)]
     assert f"{broken} is DEPLOY_FAILED" in cluster.notes[0]
 
 
