@@ -13,6 +13,7 @@ from collections.abc import Callable, Collection, Iterable, Iterator, Mapping, S
 from contextlib import suppress
 from dataclasses import dataclass, field
 from functools import cached_property
+from operator import attrgetter, methodcaller
 from types import CodeType, FunctionType, MethodType, ModuleType
 from typing import Any
 
@@ -30,6 +31,7 @@ _TABLE_PACKAGES = ("pandas", "polars", "pyarrow")
 _DATA_SET_CLASSES = ("Dataset", "IterableDataset", "DataLoader")
 _SECRET_VARIABLE = re.compile(r"SECRET|PASSW|(^|_)(API)?(KEY|TOKEN|PASS|CREDENTIALS?)(_|$)", re.IGNORECASE)
 _URL_WITH_PASSWORD = re.compile(r"://[^/@\s]*:[^/@\s]+@")
+_PLACEHOLDER = re.compile(r"\{\w*\}|%[sd]")
 _SHELL_VARIABLES = {"_", "HOME", "LANG", "LOGNAME", "OLDPWD", "PATH", "PWD", "SHELL", "TERM", "TMPDIR", "USER"}
 _UNNAMED_KEYS = ("_modules", "_buffers", "_parameters")
 """The dicts in which torch keeps what users know as attributes."""
@@ -64,13 +66,15 @@ class Survey:
     Attributes:
         captures: The values that may be data.
         code: The bytecode of its functions.
-        variable_names: Its texts that name a variable of the environment.
+        texts: Its strings, including the constants of its code.
+        getter_names: The names that its `attrgetter` and `methodcaller` objects look up.
         has_namespaces: Whether it refers to a module or to `os.environ` as a whole.
     """
 
     captures: list[Capture] = field(default_factory=list)
     code: list[CodeType] = field(default_factory=list)
-    variable_names: set[str] = field(default_factory=set)
+    texts: set[str] = field(default_factory=set)
+    getter_names: set[str] = field(default_factory=set)
     has_namespaces: bool = False
 
 
@@ -135,13 +139,18 @@ def survey(root: Any, reduce: Reduce, rows: Sequence[KnownRows]) -> Survey:
             continue
         if isinstance(value, str | bytes):
             result.captures += environment.captures_in(name, value)
-            if isinstance(value, str) and value in environment.names:
-                result.variable_names.add(value)
+            if isinstance(value, str):
+                result.texts.add(value)
             continue
 
         visited[id(value)] = value
         if isinstance(value, CodeType):
             result.code.append(value)
+        elif isinstance(value, attrgetter | methodcaller):
+            result.getter_names.update(re.findall(r"\w+", repr(value)))
+        elif value is os.environ:
+            _, (saved,) = reduce(value)
+            result.captures += [_variable_capture(_name_of_item(name, key), key) for key in saved]
         result.has_namespaces |= isinstance(value, ModuleType) or value is os.environ
 
         capture = None if is_in_capture else _as_capture(name, value, rows)
@@ -288,18 +297,12 @@ class _Environment:
     """Finds the values of environment variables: secrets anywhere in a text, and the others as a whole text."""
 
     def __init__(self) -> None:
-        self.names = frozenset(os.environ)
-
         variables = {
             name: value
             for name, value in sorted(os.environ.items())
             if len(value) >= MIN_VALUE_LENGTH and name not in _SHELL_VARIABLES
         }
-        self._secrets = {
-            name: value
-            for name, value in variables.items()
-            if _SECRET_VARIABLE.search(name) or _URL_WITH_PASSWORD.search(value)
-        }
+        self._secrets = {name: value for name, value in variables.items() if _is_secret(name)}
         self._names_by_value = {value: name for name, value in variables.items()}
 
     def captures_in(self, name: str, content: str | bytes) -> list[Capture]:
@@ -307,7 +310,38 @@ class _Environment:
 
         secrets = [variable for variable, value in self._secrets.items() if value in text]
         variables = secrets or ([self._names_by_value[text]] if text in self._names_by_value else [])
-        return [
-            Capture(name, f"the value of ${variable}, {len(os.environ[variable]):,} characters", bool(secrets))
-            for variable in variables
-        ]
+        return [_variable_capture(name, variable) for variable in variables]
+
+
+def variables_named_by(texts: Collection[str]) -> set[str]:
+    """Return the variables of the environment whose names some code may build from these texts.
+
+    A template such as ``f"SHOP_{key}"`` selects all that fit it. A secret needs the rest of its name in a text too.
+    """
+    pieces = {piece for text in texts for piece in _PLACEHOLDER.split(text)}
+    words = {piece.strip("_").upper() for piece in pieces}
+
+    def is_named(variable: str) -> bool:
+        is_setting = not _is_secret(variable) and variable not in _SHELL_VARIABLES
+        if variable in texts or (is_setting and variable in words):
+            return True
+
+        for separator in re.finditer(r"(?<=.)_(?=.)", variable):
+            start, end = variable[: separator.start()], variable[separator.end() :]
+            fits_template = f"{start}_" in pieces or f"_{end}" in pieces
+            is_spelled_out = {start.upper(), end.upper()} <= words
+            if (fits_template or is_spelled_out) if is_setting else (fits_template and is_spelled_out):
+                return True
+        return False
+
+    return set(filter(is_named, os.environ))
+
+
+def _is_secret(variable: str) -> bool:
+    return bool(_SECRET_VARIABLE.search(variable) or _URL_WITH_PASSWORD.search(os.environ[variable]))
+
+
+def _variable_capture(name: str, variable: str) -> Capture:
+    length = len(os.environ[variable])
+    is_private = length >= MIN_VALUE_LENGTH and _is_secret(variable)
+    return Capture(name, f"the value of ${variable}, {length:,} character{'' if length == 1 else 's'}", is_private)

@@ -29,8 +29,16 @@ from typing import Any, ForwardRef, TypeGuard, TypeVar
 import cloudpickle
 
 from coe.errors import InvalidInput, Problem, check_version
-from coe.members.captures import Capture, KnownRows, Survey, survey
-from coe.members.code_reads import AttributePath, attribute_names, attribute_paths, computes_attribute_names
+from coe.members.captures import Capture, KnownRows, Survey, survey, variables_named_by
+from coe.members.code_reads import (
+    OPEN_ATTRIBUTES,
+    AttributePath,
+    attribute_names,
+    attribute_paths,
+    computes_attribute_names,
+    evaluated_variables,
+    formatted_attributes,
+)
 from coe.members.function_source import function_source, load_source
 from coe.members.saved_classes import with_saved_attributes
 
@@ -66,16 +74,23 @@ class _Reads:
     Attributes:
         attributes: The names of the attributes of modules, or None for all of them.
         variables: The names of the variables in `os.environ`.
+        evaluated: The names of the code's variables that `eval` may read. Such a module is saved whole.
     """
 
     attributes: frozenset[str] | None = frozenset()
     variables: frozenset[str] = frozenset()
+    evaluated: frozenset[str] = frozenset()
 
     @classmethod
     def of(cls, content: Survey) -> _Reads:
-        attributes = frozenset[str]().union(*map(attribute_names, content.code))
-        is_open = any(map(computes_attribute_names, content.code))
-        return cls(None if is_open else attributes, frozenset(content.variable_names))
+        evaluated = frozenset[str]().union(*(evaluated_variables(code, content.texts) for code in content.code))
+        if not content.has_namespaces:
+            return cls(evaluated=evaluated)
+
+        attributes = frozenset(content.getter_names | formatted_attributes(content.texts))
+        attributes = attributes.union(*map(attribute_names, content.code))
+        is_open = bool(evaluated) or any(map(computes_attribute_names, content.code))
+        return cls(None if is_open else attributes, frozenset(variables_named_by(content.texts)), evaluated)
 
 
 @dataclass(frozen=True)
@@ -166,7 +181,9 @@ class Pickler(cloudpickle.Pickler):  # type: ignore[misc]
         if reduced is NotImplemented:
             return reduced
         if isinstance(value, FunctionType):
-            return (last, (value.__wrapped__,)) if _is_compiled(value) else _with_module_parts(value, reduced)
+            if _is_compiled(value):
+                return last, (value.__wrapped__,)
+            return _with_module_parts(value, reduced, self._reads.evaluated)
         if not reduced[0].__name__.startswith("_make_skeleton"):
             return reduced
 
@@ -203,7 +220,7 @@ def prepare(value: Any, x: Any = None) -> SavedModel:
             content = survey(value, pickler.reduce, rows)
 
         previous, reads = reads, _Reads.of(content)
-        if reads == previous or not content.has_namespaces:
+        if reads == previous:
             return SavedModel(value, tuple(content.captures), previous)
 
 
@@ -276,9 +293,12 @@ def _is_custom_installed_module(value: Any) -> bool:
     return is_custom and value.__name__ in sys.modules and not is_local_module(value.__name__)
 
 
-def _with_module_parts(function: FunctionType, reduced: tuple[Any, ...]) -> tuple[Any, ...]:
+def _with_module_parts(function: FunctionType, reduced: tuple[Any, ...], evaluated: Collection[str]) -> tuple[Any, ...]:
     """Replace the modules among a function's variables by the parts that it reads."""
     paths = attribute_paths(function.__code__)
+    for name in paths.keys() & evaluated:
+        paths[name].add(())
+
     _, (_, shared_globals, *_), (_, slots), *_ = reduced
 
     def part_in_cell(name: str, cell: CellType) -> CellType:
@@ -300,7 +320,7 @@ def _with_module_parts(function: FunctionType, reduced: tuple[Any, ...]) -> tupl
 
 def _part_of(value: Any, paths: Collection[AttributePath]) -> Any:
     """Return what stands for a value that code uses only through these paths."""
-    is_by_name = _is_saved_module(value) and all(path and path[0] != "__dict__" for path in paths)
+    is_by_name = _is_saved_module(value) and all(path and path[0] not in OPEN_ATTRIBUTES for path in paths)
     return _ModulePart(value, paths) if is_by_name else value
 
 

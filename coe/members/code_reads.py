@@ -4,8 +4,9 @@ from __future__ import annotations
 
 import dis
 import itertools
+import re
 from collections import defaultdict
-from collections.abc import Iterator
+from collections.abc import Iterable, Iterator
 from types import CodeType
 
 AttributePath = tuple[str, ...]
@@ -20,7 +21,11 @@ _VARIABLE_LOADS = {
     "LOAD_FROM_DICT_OR_GLOBALS",
 }
 _ATTRIBUTE_LOADS = {"LOAD_ATTR", "LOAD_METHOD"}
-_LOOKUPS = {"getattr", "hasattr", "vars", "dir", "eval", "__dict__", "attrgetter", "methodcaller", "getmembers"}
+OPEN_ATTRIBUTES = {"__dict__", "__getattribute__"}
+"""The attributes that lead to all others."""
+_LOOKUPS = {"getattr", "hasattr", "vars", "dir", "eval", "attrgetter", "methodcaller", "getmembers", *OPEN_ATTRIBUTES}
+_EVALUATORS = {"eval", "exec", "globals", "locals"}
+_FORMAT_FIELD = re.compile(r"\{[\w\[\]]*\.([\w.]+)")
 
 
 def attribute_paths(code: CodeType) -> dict[str, set[AttributePath]]:
@@ -47,6 +52,20 @@ def attribute_names(code: CodeType) -> set[str]:
 def computes_attribute_names(code: CodeType) -> bool:
     """Return whether code may read attributes that `attribute_names` does not list, as `getattr` does."""
     return any(not _LOOKUPS.isdisjoint(part.co_names) for part in _with_nested(code))
+
+
+def formatted_attributes(texts: Iterable[str]) -> set[str]:
+    """Return the attributes that format strings read, as in ``"{0.scale}"``."""
+    return {name for text in texts for path in _FORMAT_FIELD.findall(text) for name in path.split(".")}
+
+
+def evaluated_variables(code: CodeType, texts: Iterable[str]) -> set[str]:
+    """Return the variables that code may reach through a text, as in ``eval("features.scale")``."""
+    if _EVALUATORS.isdisjoint(code.co_names) or _EVALUATORS.isdisjoint(attribute_paths(code)):
+        return set()
+
+    constants = {constant for constant in code.co_consts if isinstance(constant, str)}
+    return constants.union(*(re.findall(r"\b(\w+)[.,)]", text) for text in texts))
 
 
 def _with_nested(code: CodeType) -> Iterator[CodeType]:

@@ -89,6 +89,47 @@ def test_a_module_with_computed_attribute_names_is_saved_whole(notebook):
     assert pickle.loads(code_pickles.dumps(model))(2) == 18
 
 
+@pytest.mark.parametrize(
+    ("cell", "is_whole"),
+    [
+        ("import operator\nget = operator.attrgetter('numbers.twice')\nmodel = lambda x: get(helpers)(x)", False),
+        ("import operator\ncall = operator.methodcaller('twice', x=2)\nmodel = lambda x: call(numbers)", False),
+        ("model = lambda x: 3 * x * int('{0.numbers.FACTOR:d}'.format(helpers))", False),
+        ("model = lambda x: numbers.scale(x) * eval('numbers.FACTOR')", True),
+        ("RULE = 'numbers.FACTOR'\nmodel = lambda x: numbers.scale(x) * eval(RULE)", True),
+        ("model = lambda x: numbers.scale(x) * globals()['numbers'].FACTOR", True),
+        ("model = lambda x: numbers.scale(x) * eval('1 + 2')", False),
+        ("model = lambda x: numbers.__getattribute__('twice')(x)", True),
+    ],
+    ids=["attrgetter", "methodcaller", "format", "eval", "stored rule", "globals", "other eval", "__getattribute__"],
+)
+def test_attributes_that_only_a_text_names_are_saved(notebook, cell, is_whole):
+    model = notebook(f"numbers.rows = rows\n{cell}", rows=X)
+
+    assert pickle.loads(code_pickles.dumps(model))(2) == 18
+    assert list(captures(model, X).values()) == [True] * is_whole
+
+
+@pytest.mark.parametrize("name", ["f'SHOP_{key}'", "'SHOP_{}'.format(key)", "'SHOP_' + key", "'shop_scale'.upper()"])
+def test_a_variable_with_a_computed_name_is_saved_and_named_without_the_secret_beside_it(notebook, monkeypatch, name):
+    monkeypatch.setenv("SHOP_SCALE", "3")
+    monkeypatch.setenv("SHOP_PASSWORD", MARK)
+    model = notebook(f"from os import environ\nmodel = lambda key: environ.get({name}, '1')")
+
+    content = code_pickles.dumps(model)
+
+    assert (pickle.loads(content)("SCALE"), MARK.encode() in content) == ("3", False)
+    assert captures(model) == {"`environ.SHOP_SCALE` (the value of $SHOP_SCALE, 1 character)": False}
+
+
+def test_a_secret_whose_name_the_code_assembles_is_saved_as_private(notebook, monkeypatch):
+    monkeypatch.setenv("SHOP_PASSWORD", MARK)
+    model = notebook("from os import environ\nmodel = lambda key='password': environ[f'SHOP_{key.upper()}']")
+
+    assert pickle.loads(code_pickles.dumps(model))() == MARK
+    assert list(captures(model).values()) == [True]
+
+
 def test_the_functions_of_a_pickle_share_one_module(notebook):
     cell = "def store(x): numbers.last = x\nmodel = lambda x: (store(x), numbers.last)[1]"
     assert pickle.loads(code_pickles.dumps(notebook(cell)))(5) == 5

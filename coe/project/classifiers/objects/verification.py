@@ -55,7 +55,10 @@ def _verify_model(
 
     if differs.mean() > MAX_ROUNDED:
         found = f"other outputs for {differs.sum()} of {len(differs)} rows, such as row {positions[differs.argmax()]}"
-        remedy = "remove randomness, such as augmentation, and any state that is not saved with the model"
+        remedy = (
+            "remove randomness, such as augmentation, and any state that is not saved with the model, "
+            "such as variables whose names the code computes"
+        )
         raise InvalidInput(Problem(model_location(name), "must answer alike after it is reloaded", found, remedy))
 
 
