@@ -2,7 +2,6 @@
 
 from __future__ import annotations
 
-import os
 import re
 from collections.abc import Iterable, Iterator
 from dataclasses import dataclass
@@ -24,7 +23,7 @@ class HubToken:
 
 
 def needed_token(names: Iterable[str], project: Path) -> HubToken | None:
-    """Return the token that these models need. None if all are public, or if this machine has no token to pass on."""
+    """Return the token that these models need. None if all are public, or if this machine has no token file."""
     names = sorted({name for name in names if _HUB_NAME.fullmatch(name) and not (project / name).exists()})
     if not names:
         return None
@@ -32,7 +31,7 @@ def needed_token(names: Iterable[str], project: Path) -> HubToken | None:
     from huggingface_hub import constants  # imported here, since it takes a while
 
     path = Path(constants.HF_TOKEN_PATH)
-    if not path.is_file() and not os.environ.get("HF_TOKEN"):
+    if not path.is_file():  # `ray up` fails on a mount whose file is missing
         return None
 
     restricted = tuple(filter(_is_restricted, names))

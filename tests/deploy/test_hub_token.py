@@ -40,6 +40,14 @@ def test_the_token_leaves_this_machine_only_for_a_model_that_needs_it(tmp_path, 
     assert needed_token(["org/public", "org/gated"], tmp_path) == HubToken(("org/gated",), "~/token")
 
 
+def test_a_token_that_is_only_in_the_environment_mounts_no_missing_file(tmp_path, token_file, monkeypatch):
+    monkeypatch.setenv("HF_TOKEN", TOKEN)
+    assert needed_token(["org/gated"], tmp_path) is None
+
+    token_file.write_text(TOKEN)
+    assert needed_token(["org/gated"], tmp_path).path == "~/token"
+
+
 @pytest.mark.slow
 def test_the_launcher_mounts_the_file_where_the_nodes_read_it(tmp_path, token_file):
     from coe.project.opening import kind_of
