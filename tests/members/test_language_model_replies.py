@@ -240,7 +240,7 @@ def test_a_logged_quantized_checkpoint_is_planned_and_cluster_files_name_its_pac
     assert "quantized_checkpoint" in [note.code for note in project.check().notes]
     notes = write_cluster_files(project, tmp_path / "cluster")
     assert any("without gptqmodel, because it is quantized with awq" in note for note in notes)
-    assert (tmp_path / "cluster/rayservice.yaml").is_file()
+    assert (tmp_path / "cluster/aws.yaml").is_file()
 
     (tmp_path / "requirements.txt").write_text("# for the guard\nGPTQModel>=5\n")
     assert not missing_package_warning(Source(project.pool.members[0], tmp_path))

@@ -101,7 +101,7 @@ def test_an_upgrade_does_not_run_a_logged_model(tmp_path, monkeypatch):
         (SCORES**2, {"spam": "logged"}, "must be a log of large"),
         (np.where(X[:, 1] < 1, "maybe", ANSWERS), "logged", "in most rows.*maybe"),
         (SCORES, "logged", "for a column of scores"),
-        (["Verdict: spam\nLabel: ham", *ANSWERS[1:]], "logged", "can be read as ham and spam"),
+        (["Verdict: spam\nLabel: ham"] * len(X), "logged", "one of the classes in most rows.*Verdict"),
         (["high", *SCORES[1:]], {"spam": "logged"}, "leave the cell empty"),
         (X[:, 0], {"spam": "logged"}, "convert logits"),
         (ANSWERS, "loged", "logged"),
@@ -115,7 +115,12 @@ def test_a_wrong_log_is_rejected(tmp_path, log, answers, message):
 @pytest.mark.slow
 @pytest.mark.parametrize(
     ("log", "answers", "gap"),
-    [(ANSWERS, "logged", "I cannot say."), (ANSWERS, "logged", ""), (SCORES, {"spam": "logged"}, "")],
+    [
+        (ANSWERS, "logged", "I cannot say."),
+        (ANSWERS, "logged", '{"a": "spam", "b": "ham"}'),
+        (ANSWERS, "logged", ""),
+        (SCORES, {"spam": "logged"}, ""),
+    ],
 )
 def test_a_row_without_a_class_is_unanswered_and_does_not_refute_the_log(tmp_path, log, answers, gap):
     is_silent = np.arange(len(X)) % 10 == 0

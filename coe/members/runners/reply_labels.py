@@ -77,7 +77,10 @@ class LabelReader:
         if whole := self._named(text):
             return whole
 
-        on_top = self._in_first_lines(text)
+        if exact := self._in_first_lines(text):
+            return exact
+
+        on_top = self._by_first_line.get(_bare(text.partition("\n")[0]), _NONE)
         stated = self._named(read_choice(text, self._names) or "")
         if on_top or stated:
             return on_top | stated
@@ -94,7 +97,7 @@ class LabelReader:
         for count in range(len(lines), 0, -1):
             if found := self._named("\n".join(lines[:count])):
                 return found
-        return self._by_first_line.get(_bare(lines[0]), _NONE)
+        return _NONE
 
     def _in_fields(self, text: str) -> Classes:
         """Return the classes in the reply's fields. A word that includes a field's name selects that field."""

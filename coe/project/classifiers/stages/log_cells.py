@@ -63,21 +63,16 @@ class LogCells:
         """Return certainty for the class that each reply states.
 
         Raises:
-            InvalidInput: A reply states several classes, or most replies state none.
+            InvalidInput: Most replies state no class, or several.
         """
         classes = self.pool.classes
         classes_in = self._reader()
         stated = {reply: classes_in(reply) for reply in set(self.replies)}
 
-        if ambiguous := [row for row, reply in enumerate(self.replies) if len(stated[reply]) > 1]:
-            reply = self.replies[ambiguous[0]]
-            names = " and ".join(classes[index] for index in sorted(stated[reply]))
-            found = f"{reply!r:.200} in row {self.rows.items[ambiguous[0]]} ({len(ambiguous):,} such rows)"
-            raise self._invalid(f"has replies that can be read as {names}", found, self.how_to_read)
-
         probs = np.zeros((len(self.replies), len(classes)), dtype=np.float32)
         for row, reply in enumerate(self.replies):
-            probs[row, list(stated[reply])] = 1
+            if len(stated[reply]) == 1:
+                probs[row, list(stated[reply])] = 1
 
         is_unanswered: BoolArray = probs.sum(axis=1) == 0
         if is_unanswered.mean() > MAX_UNANSWERED:

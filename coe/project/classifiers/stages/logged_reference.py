@@ -135,7 +135,8 @@ class LoggedReference:
         if self._member.logged == "answers" and (unread := self._cells.describe_unread(self._answers < 0)):
             yield Note(
                 "unreadable_logged_replies",
-                f"These logged replies of {name} state no class: {unread}. If they do, {self._cells.how_to_read}.",
+                f"These logged replies of {name} state no class, or several, so they count as unanswered: {unread}. "
+                f"If they state one, {self._cells.how_to_read}.",
             )
 
         counts = np.bincount(self._answers[self._answers >= 0], minlength=len(self.pool.classes))
