@@ -15,7 +15,7 @@ from coe.cli.consent import ask_first, is_attended
 from coe.cli.console import HERE, Folder, Yes, place, refuse_together, say, set_project, show, steps
 from coe.errors import InvalidInput, Problem, is_cluster_folder
 from coe.project.file import FILE
-from coe.project.folder import ProjectFolder
+from coe.project.folder import ProjectFolder, locked
 from coe.project.gateway.kind import Gateway
 from coe.project.kind import BenchOptions, Output, PlanOptions, ProjectKind, ReportOptions, SimulateOptions, json_text
 from coe.project.opening import kind_of
@@ -121,7 +121,7 @@ def check(
         rule = "applies to a request log, not to a project"
         raise InvalidInput(Problem("--requests-per-month", rule, str(folder), "pass the log: coe check requests.jsonl"))
     ask_first(folder, yes=yes)
-    with _opened(folder, yes=yes) as kind:
+    with _locked(folder, "coe check", yes=yes) as kind:
         output = kind.check(svg=svg, as_json=as_json)
     _print(output)
 
@@ -183,7 +183,7 @@ def up(
     """
     refuse_together(rollback=rollback, resume=resume)
     ask_first(folder, yes=yes)
-    with _opened(folder, yes=yes) as kind:
+    with _locked(folder, "coe up", yes=yes) as kind:
         deploy = partial(kind.switch_release, "rollback" if rollback else "resume") if rollback or resume else kind.up
         service = deploy(local=local, address=address, replace=replace, notify=say)
     print(service)
@@ -218,7 +218,9 @@ def down(folder: Folder = HERE) -> None:
     """
     from coe.project.shutdown import down as end
 
-    say("stopped" if end(ProjectFolder(folder)) else "nothing was running")
+    project = ProjectFolder(folder)
+    with locked(project, "coe down"):
+        say("stopped" if end(project) else "nothing was running")
 
 
 def report(
@@ -390,7 +392,7 @@ def plan(
         refuse_together(regions=True, what_if=changes, against=against, measure=measure, svg=svg, yaml=as_yaml)
     ask_first(folder)
     options = PlanOptions(changes, against, allowed, write, measure, svg, regions, as_json, as_yaml, details)
-    with _opened(folder) as kind:
+    with _locked(folder, "coe plan") as kind:
         output = kind.plan(options, say)
     _print(output)
 
@@ -479,6 +481,13 @@ def _opened(folder: Path, *, yes: bool | None = None) -> Iterator[ProjectKind]:
     set_project(folder)
     with steps() as progress:
         yield kind_of(ProjectFolder(folder, progress, None if yes is None else lambda quote: _agrees(quote, yes)))
+
+
+@contextmanager
+def _locked(folder: Path, command: str, *, yes: bool | None = None) -> Iterator[ProjectKind]:
+    """Open a project for a command that writes to it, after waiting for any other such command."""
+    with _opened(folder, yes=yes) as kind, locked(kind.project, command):
+        yield kind_of(ProjectFolder(folder, kind.project.progress, kind.project.go_on))
 
 
 @contextmanager

@@ -7,7 +7,7 @@ from typing import Annotated
 
 import typer
 
-from coe.cli.commands import _opened, _print
+from coe.cli.commands import _locked, _print
 from coe.cli.consent import ask_first, is_attended
 from coe.cli.console import HERE, Folder, Yes
 from coe.errors import InvalidInput, Problem
@@ -41,7 +41,7 @@ def sample(
         raise InvalidInput(Problem("--labels", "applies only with --recertify", str(labels), "add --recertify"))
     ask_first(folder, yes=yes)
 
-    with _opened(folder, yes=yes) as kind:
+    with _locked(folder, "coe sample --recertify" if recertify else "coe sample", yes=yes) as kind:
         if not isinstance(kind, Classifiers):
             raise InvalidInput(Problem("coe sample", "applies to classifiers, not to an LLM gateway"))
         if kind.project.file.service.ledger.history_rows and not (yes or is_attended()):

@@ -9,10 +9,8 @@ from coe.cascade.rules import Rule
 from coe.methods.gates import SCHEME, save
 from coe.methods.logistic_gates import logistic_gate
 from coe.types import BoolArray
-from coe.types.pool import STUDENTS
+from coe.types.pool import GATES
 from coe.types.tables import Outputs
-
-GATES = f"{STUDENTS}/gates"
 
 
 @dataclass(frozen=True)

@@ -16,6 +16,7 @@ from typing import Any, TypeVar, cast
 
 from coe.errors import CoeError, InvalidInput, Problem, check_version
 from coe.project.layout import MANIFEST, entry_of
+from coe.project.lock import LockState, hold_lock, try_lock
 from coe.storage import files
 from coe.storage.permissions import PRIVATE, private_folder
 from coe.storage.versioned import VERSION
@@ -30,7 +31,7 @@ Fingerprints = Mapping[str, str]
 
 
 class ProjectCache:
-    """The cached results of one project. Only one process may write to it at a time."""
+    """The cached results of one project. A command holds its lock; a write outside one takes it briefly."""
 
     def __init__(self, project: Path) -> None:
         self.folder = project / FOLDER
@@ -138,21 +139,24 @@ class ProjectCache:
         self.make_folder()
         path = self.path(name)
         private_folder(path.parent)
-        write(path)
 
-        # The manifest comes second, so that an interrupted run leaves no file that looks valid.
-        manifest = self._read_manifest()
-        manifest[name] = {"version": VERSION, "inputs": {**inputs, "coe": release_id()}, "sha256": file_digest(path)}
-        files.write_text(self.path(MANIFEST), json.dumps(manifest, indent=1) + "\n")
+        with hold_lock(self.folder, "coe"):
+            write(path)
+
+            # The manifest comes second, so that an interrupted run leaves no file that looks valid.
+            entry = {"version": VERSION, "inputs": {**inputs, "coe": release_id()}, "sha256": file_digest(path)}
+            manifest = self._read_manifest() | {name: entry}
+            files.write_text(self.path(MANIFEST), json.dumps(manifest, indent=1) + "\n")
 
     def store_text(self, name: str, inputs: Fingerprints, text: str) -> None:
         """Write a text file and record its inputs."""
         self.store(name, inputs, lambda path: files.write_text(path, text))
 
     def try_store_text(self, name: str, inputs: Fingerprints, text: str) -> None:
-        """Store a text file that only saves time. Errors are ignored, since the folder may be read-only."""
-        with suppress(OSError, CoeError):
-            self.store_text(name, inputs, text)
+        """Store a text file that only saves time, unless the folder is read-only or another process has its lock."""
+        with suppress(OSError, CoeError), try_lock(self.folder) as state:
+            if state is not LockState.BUSY:
+                self.store_text(name, inputs, text)
 
     def read_json(self, name: str) -> Any:
         """Return the content of a JSON file, without checking that it is fresh."""

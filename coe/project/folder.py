@@ -2,22 +2,27 @@
 
 from __future__ import annotations
 
+import logging
 import re
 import unicodedata
 from collections.abc import Callable, Iterator
 from contextlib import contextmanager, suppress
-from functools import partial
+from functools import cached_property, partial
 from pathlib import Path
 from typing import TYPE_CHECKING
 
 from coe.project.cache import ProjectCache, digest
 from coe.project.file import FILE, ProjectFile, read_project
-from coe.project.lock import hold_lock
+from coe.project.lock import LockState, hold_lock
+from coe.project.upkeep import tidy, tidy_unless_busy
 from coe.types.base import NAME
+from coe.types.pool import STUDENTS
 from coe.utils.progress import Activity, Announcement
 
 if TYPE_CHECKING:
     from coe.project.project_data import ProjectData
+
+log = logging.getLogger("coe")
 
 Progress = Callable[[str, int, int], None]
 """A callback for long steps, which gets the step's name, the work done and the total work.
@@ -55,10 +60,14 @@ class ProjectFolder:
         InvalidInput: The folder has no valid `coe.yaml`.
     """
 
+    students_folder = STUDENTS
+
     def __init__(
         self, folder: str | Path = ".", progress: Progress | None = None, go_on: Confirm | None = None
     ) -> None:
         self.folder = Path(folder)
+        tidy_unless_busy(self.folder)
+
         self.file: ProjectFile = self._read_file()
         self.cache = ProjectCache(self.folder)
         self.name = self.file.name or _default_name(self.folder.resolve().name)
@@ -67,6 +76,13 @@ class ProjectFolder:
 
     def _read_file(self) -> ProjectFile:
         return read_project(self.folder)
+
+    def _reread_file(self) -> None:
+        """Read `coe.yaml` again, and forget what was computed from it."""
+        self.file = self._read_file()
+        for name in list(vars(self)):
+            if isinstance(getattr(type(self), name, None), cached_property):
+                delattr(self, name)
 
     def __repr__(self) -> str:
         return f"<coe project '{self.name}' in {self.folder.resolve()}: {', '.join(self.file.models)}>"
@@ -88,12 +104,28 @@ class ProjectFolder:
 
 @contextmanager
 def locked(project: ProjectFolder, purpose: str) -> Iterator[None]:
-    """Hold the project's lock. Other processes wait, and show `purpose`, such as ``coe check``."""
+    """Hold the project's lock, and tidy `.coe`. Other processes wait, and show `purpose`, such as ``coe check``.
+
+    If the command that this one waited for has changed `coe.yaml`, the project follows it.
+    """
     with suppress(OSError):  # a read-only folder
         project.cache.make_folder()
 
-    with hold_lock(project.cache.folder, purpose, partial(announce, project)):
+    version = file_version(project.folder / FILE)
+    notify = log.warning if project.progress is _ignore_progress else partial(announce, project)
+    with hold_lock(project.cache.folder, purpose, notify) as state:
+        if state is LockState.ACQUIRED:
+            tidy(project.folder)
+            if file_version(project.folder / FILE) != version:
+                project._reread_file()
         yield
+
+
+def file_version(path: Path) -> tuple[int, bytes] | None:
+    """Return a file's time and content, or None if it cannot be read. The time alone can miss a quick edit."""
+    with suppress(OSError):
+        return path.stat().st_mtime_ns, path.read_bytes()
+    return None
 
 
 def location(project: ProjectFolder, key: str = "") -> str:

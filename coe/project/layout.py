@@ -24,6 +24,11 @@ LAST_EXPORT = f"{EXPORTS}/last.inputs"
 HISTORY_FOLDER = f"{EXPORTS}/history"
 HISTORY_FILE = f"{HISTORY_FOLDER}/rows.npz"
 
+# The files that a round adds to its export
+SETTINGS_FILE = "round.json"
+TRAINING_FILE = "training.npz"
+HELD_OUT_FILE = "held-out.npz"
+
 
 @dataclass(frozen=True)
 class StoreEntry:
@@ -80,7 +85,7 @@ ENTRIES = (
     ),
     StoreEntry(("speeds.yaml",), "record", "Measured speeds of LLM servers", "Plans use estimates"),
     StoreEntry(
-        ("front.json", "written-front.json"),
+        ("front.json", "written-front.json", "earlier-fronts/"),
         "record",
         "The candidate cascades",
         "A new search may spend error budget",
@@ -120,6 +125,7 @@ ENTRIES = (
         "record",
         "The service's measured times and load",
         "They are read from the ledger again",
+        is_drafted=True,
     ),
     StoreEntry(
         (ROUNDS,),
@@ -168,6 +174,7 @@ ENTRIES = (
         "private rows",
         "Exports, and the rows of rounds",
         "If `data` names them, a new plan needs a new sample",
+        version=2,
     ),
     StoreEntry((f"{EMBEDDINGS}/", EMBEDDED_DATA), "private rows", "Embeddings of the data's texts", is_drafted=True),
     StoreEntry(

@@ -11,16 +11,17 @@ import os
 import socket
 import threading
 import time
+from collections import Counter
 from collections.abc import Callable, Iterator
 from contextlib import contextmanager, suppress
 from enum import Enum, auto
+from functools import cache
 from pathlib import Path
 
 from filelock import BaseFileLock, FileLock, Timeout
 
 from coe.errors import CoeError
 from coe.project.layout import LOCK, LOCK_HOLDER
-from coe.storage.permissions import private_mode
 from coe.storage.versioned import read_fields, write_fields
 
 log = logging.getLogger("coe")
@@ -35,11 +36,12 @@ class LockState(Enum):
     REENTERED = auto()
     BUSY = auto()
     UNAVAILABLE = auto()
-    """The folder is missing or read-only, or its file system has no locks."""
+    """The folder is missing or read-only."""
 
 
-_held: dict[tuple[int, Path], BaseFileLock] = {}
-"""The locks by process ID and folder. A forked child does not own those of its parent."""
+_holds: Counter[tuple[int, Path]] = Counter()
+"""The number of open contexts by process ID and folder. A forked child does not own those of its parent."""
+_locks: dict[tuple[int, Path], BaseFileLock] = {}
 _held_guard = threading.Lock()
 
 
@@ -82,27 +84,38 @@ def try_lock(folder: Path) -> Iterator[LockState]:
     finally:
         if state in (LockState.ACQUIRED, LockState.REENTERED):
             with _held_guard:
-                _held[key].release()
-                if not _held[key].is_locked:
-                    del _held[key]
+                _release(key)
 
 
 def _acquire(key: tuple[int, Path]) -> LockState:
-    if key in _held:
-        _held[key].acquire()
-        return LockState.REENTERED
-
     _, folder = key
-    try:
-        lock = FileLock(folder / LOCK, mode=private_mode(folder), thread_local=False)
-        lock.acquire(blocking=False)
-    except Timeout:
-        return LockState.BUSY
-    except (OSError, NotImplementedError):
-        return LockState.UNAVAILABLE
+    if not _holds[key]:
+        if not os.access(folder, os.W_OK):
+            return LockState.UNAVAILABLE
 
-    _held[key] = lock
-    return LockState.ACQUIRED
+        try:
+            mode = folder.stat().st_mode & 0o660  # whoever may write to the folder may lock it
+            lock = FileLock(folder / LOCK, mode=mode, thread_local=False)
+            lock.acquire(blocking=False)
+            _locks[key] = lock
+        except Timeout:
+            return LockState.BUSY
+        except (OSError, NotImplementedError) as error:  # some network file systems have no locks
+            _warn_once(f"{folder / LOCK} cannot be locked, so run one command at a time: {error}")
+
+    _holds[key] += 1
+    return LockState.ACQUIRED if _holds[key] == 1 else LockState.REENTERED
+
+
+def _release(key: tuple[int, Path]) -> None:
+    _holds[key] -= 1
+    if not _holds[key] and key in _locks:
+        _locks.pop(key).release()
+
+
+@cache
+def _warn_once(text: str) -> None:
+    log.warning(text)
 
 
 @contextmanager

@@ -4,9 +4,10 @@ from __future__ import annotations
 
 import copy
 from collections.abc import Callable, Mapping, Sequence
-from contextlib import suppress
+from contextlib import nullcontext
+from functools import wraps
 from pathlib import Path
-from typing import TYPE_CHECKING, Any, Self
+from typing import TYPE_CHECKING, Any, Self, TypeVar, cast
 
 from coe.errors import InvalidInput, Problem
 from coe.members.deployment_entry import running_applications
@@ -15,7 +16,7 @@ from coe.project.classifiers.planned_project import deployable
 from coe.project.classifiers.project import ClassifierProject
 from coe.project.classifiers.stages.pipeline import Stages
 from coe.project.file import FILE, ProjectFile
-from coe.project.folder import Confirm, Progress, ProjectFolder
+from coe.project.folder import Confirm, Progress, ProjectFolder, file_version, locked
 from coe.project.kind import Load, WhatIf
 from coe.project.opening import has_self_hosted_models, kind_of
 
@@ -28,6 +29,19 @@ if TYPE_CHECKING:
     from coe.project.running import RunningService
     from coe.report.types import Report
     from coe.types import Plan
+
+MethodT = TypeVar("MethodT", bound=Callable[..., Any])
+
+
+def _locking(method: MethodT) -> MethodT:
+    """Make a method hold the project's lock."""
+
+    @wraps(method)
+    def with_lock(self: ProjectFolder, *args: Any, **kwargs: Any) -> Any:
+        with locked(self, f"Project.{method.__name__}"):
+            return method(self, *args, **kwargs)
+
+    return cast(MethodT, with_lock)
 
 
 class Project(ClassifierProject):
@@ -67,7 +81,7 @@ class Project(ClassifierProject):
     ) -> None:
         self._reloads = reload
         self._file_path = Path(folder).absolute() / FILE
-        self._file_version = _version_of(self._file_path)
+        self._file_version = file_version(self._file_path)
         self._stages: Stages | None = None
         self._local_cascade: LocalCascade | None = None
         super().__init__(folder, progress, go_on)
@@ -164,7 +178,7 @@ class Project(ClassifierProject):
         return self._stages
 
     def _reload_if_edited(self) -> None:
-        version = _version_of(self._file_path) if self._reloads else None
+        version = file_version(self._file_path) if self._reloads else None
         if version is None or version == self._file_version:
             return
 
@@ -174,14 +188,25 @@ class Project(ClassifierProject):
         self.name = current.name
         self._stages = None
 
+    def _reread_file(self) -> None:
+        super()._reread_file()
+        self._stages = None
+
     @property
     def has_servers(self) -> bool:
         """Whether the project has self-hosted LLMs that `coe` starts."""
         return has_self_hosted_models(self)
 
+    predictions = _locking(ClassifierProject.predictions)
+    profiles = _locking(ClassifierProject.profiles)
+    measure = _locking(ClassifierProject.measure)
+    front = _locking(ClassifierProject.front)
+    cascades = _locking(ClassifierProject.cascades)
+
     # `| Any` in a return type stands for a gateway's result, so that code for classifiers needs no cast.
 
     @restoring_threads()
+    @_locking
     def check(self, *, load: Load = None, what_if: WhatIf = None) -> Check | Any:
         """Estimate the monthly cost and the savings over the baseline, like `coe check`.
 
@@ -201,6 +226,7 @@ class Project(ClassifierProject):
         return kind_of(self).estimate(load, what_if)
 
     @restoring_threads()
+    @_locking
     def plan(self, *, load: Load = None, what_if: WhatIf = None) -> Plan | Any:
         """Find the cheapest plan that `cascade` and `placement` in `coe.yaml` allow.
 
@@ -245,8 +271,11 @@ class Project(ClassifierProject):
         from coe.project.classifiers.label_types import to_labels
         from coe.project.classifiers.local_cascade import LocalCascade
 
-        project = deployable(self)
-        plan = project.certified_plan()
+        # Only the first call may have to make the plan, so later ones wait for no command.
+        with locked(self, "Project.predict") if self._local_cascade is None else nullcontext():
+            project = deployable(self)
+            plan = project.certified_plan()
+
         if self._local_cascade is None or self._local_cascade.plan != plan:
             paid = [p.member for p in plan.placements if p.api is not None and not p.calls_deployment]
             live = [member.name for member in running_applications(plan)]
@@ -288,6 +317,7 @@ class Project(ClassifierProject):
         return bind(self, local=local, wait_for_nodes=wait_for_nodes, prefix_names=prefix_names)
 
     @restoring_threads()
+    @_locking
     def up(
         self, *, local: bool = False, address: str | None = None, rollback: bool = False, resume: bool = False
     ) -> RunningService:
@@ -335,15 +365,9 @@ class Project(ClassifierProject):
 
         # A mistake in coe.yaml must not keep the service running.
         unchanged = copy.copy(self)
-        unchanged._file_version = _version_of(self._file_path)
-        return down(unchanged)
-
-
-def _version_of(path: Path) -> tuple[int, bytes] | None:
-    """Return a file's time and content, or None if it cannot be read. The time alone can miss a quick edit."""
-    with suppress(OSError):
-        return path.stat().st_mtime_ns, path.read_bytes()
-    return None
+        unchanged._file_version = file_version(self._file_path)
+        with locked(unchanged, "Project.down"):
+            return down(unchanged)
 
 
 def open_project(

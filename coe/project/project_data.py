@@ -20,9 +20,7 @@ from coe.deploy.contents import DataRule, files_below
 from coe.deploy.ignore_file import IGNORE, IgnoreFile
 from coe.errors import CoeError
 from coe.project.cache import FOLDER
-
-EXPORTS = "recent"
-"""The folder in `.coe` with the exported samples of live queries."""
+from coe.project.layout import EXPORTS
 
 
 @dataclass(frozen=True)

@@ -27,7 +27,7 @@ from coe.students.sentence_encoder import E5Encoder, KernelHead, SentenceEncoder
 from coe.students.text_transformer import EarlyExits, Int8Text, JointLinear, TokenTable
 from coe.students.word_overlap import WordOverlap
 from coe.types import Count, FrozenModel, Member, Pool
-from coe.types.pool import STUDENT, STUDENTS, LabelOutputs
+from coe.types.pool import DRAFT_STUDENTS, STUDENT, STUDENTS, LabelOutputs
 
 log = logging.getLogger("coe.students")
 
@@ -111,9 +111,11 @@ def recipes_for(reference: Member, pool: Pool, names: Collection[str] = ()) -> l
 
 def text_encoder_recipe(member: Member) -> SentenceEncoder | None:
     """Return the recipe with a pretrained text encoder from which a student or its variant was made, if any."""
+    weights = Path(member.weights or "")
     for recipe in RECIPES:
-        folders = [f"{STUDENTS}/{variant.name}" for variant in family_of(recipe)]
-        if isinstance(recipe, SentenceEncoder) and member.weights in folders:
+        names = [variant.name for variant in family_of(recipe)]
+        is_trained = str(weights.parent) in (STUDENTS, DRAFT_STUDENTS) and weights.name in names
+        if isinstance(recipe, SentenceEncoder) and is_trained:
             return recipe
     return None
 

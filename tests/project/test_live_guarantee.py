@@ -240,8 +240,11 @@ def test_inputs_expire_after_sampling_is_turned_off(tmp_path: Path) -> None:
     service = VirtualService(write_project(tmp_path, scores(4000), DIFFERS, SAMPLED), age_s=3 * 86_400, speedup=ROOMY)
     service.send(scores(100))
     service.stop()
+    expired, *_ = samples()
+
     service = VirtualService(write_project(tmp_path, scores(4000), DIFFERS, ""), speedup=ROOMY)
-    assert samples()
+    assert not samples(), "opening the project deletes them"
+    expired.touch()  # as on a node where no command runs
 
     service.send(scores(500))
     service.stop()

@@ -19,8 +19,9 @@ from coe.cascade.rounds import OWN_ROWS_S
 from coe.errors import InvalidInput
 from coe.ledger import LedgerReader
 from coe.ledger.input_sample import InputSampler
-from coe.project.classifiers.stages.round_files import read_answered_rows
+from coe.project.answered_rows import read_answered_rows
 from coe.project.classifiers.stages.timings import TIMED_REQUESTS
+from coe.project.rounds import read_rounds
 from coe.types.records import Audit
 from tests.gateway.provider_case import Provider, running
 from tests.journeys.commands import attempt, run
@@ -63,7 +64,7 @@ def edit_settings(folder: Path, old: str, new: str) -> None:
 
 
 def failed_rounds(folder: Path) -> int:
-    return int(read_answered_rows(folder / HISTORY)[1]["failed_rounds"])
+    return read_rounds(coe.open(folder).cache).failed_rounds
 
 
 def test_a_round_trains_on_the_history_and_certifies_on_later_queries(first_round: tuple[Path, Service, str]) -> None:

@@ -3,6 +3,7 @@
 from __future__ import annotations
 
 import math
+import uuid
 from collections.abc import Mapping, Sequence
 from dataclasses import dataclass, field, replace
 from functools import cached_property
@@ -15,23 +16,17 @@ from numpy.typing import NDArray
 from coe.cascade.rounds import OWN_ROWS_S, AnsweredRows, History
 from coe.ledger.input_sample import InputFormat, Reservoir, SampledInput, StoredAnswer, as_array, content_of
 from coe.members.code import fingerprint
+from coe.project.answered_rows import as_cells, read_answered_rows, write_answered_rows
 from coe.project.cache import digest
-from coe.project.classifiers.live.sample_table import HISTORY_FOLDER
+from coe.project.classifiers.live.sample_table import private_rows
 from coe.project.classifiers.project import ClassifierProject
-from coe.project.classifiers.stages.round_files import (
-    as_cells,
-    read_answered_rows,
-    row_keys,
-    source_of,
-    write_answered_rows,
-)
+from coe.project.classifiers.stages.round_files import row_keys, source_of
 from coe.project.folder import announce
-from coe.project.project_data import EXPORTS
+from coe.project.layout import EXPORTS, HISTORY_FILE
+from coe.project.rounds import Rounds, merge_rounds, read_rounds
 from coe.storage.permissions import private_folder
 from coe.types import MISSING_VOTE, Pool
 from coe.types.billing import DAY_S
-
-HISTORY_FILE = f"{HISTORY_FOLDER}/rows.npz"
 
 
 @dataclass
@@ -50,17 +45,18 @@ class AnswerHistory:
 
     def __post_init__(self) -> None:
         stored, self._own_data = self._read()
-        self.history = stored or History(self.rows_of([], {}, 1.0, ""))
+        self.history = History(self.rows_of([], {}, 1.0, "") if stored is None else stored)
+        self._spend(Rounds())
 
-        stages = self.project.stages
-        if stages.students.round is None and self._own_data != stages.students.data_fingerprint:
-            self._own_data = stages.students.data_fingerprint
+        students = self.project.stages.students
+        if students.round is not None:
+            until_s = float(students.round.held_out.at_s.max())
+            self._spend(Rounds(tested_until_s=until_s, released_until_s=until_s))
+            if stored is None:
+                self.add(students.round.training, students.round.held_out)
+        elif self._own_data != students.data_fingerprint:
+            self._own_data = students.data_fingerprint
             self._import_data()
-        elif stages.students.round is not None and stored is None:
-            held_out = stages.students.round.held_out
-            until_s = float(held_out.at_s.max())
-            self.history = History(self.history.rows, tested_until_s=until_s, released_until_s=until_s)
-            self.add(stages.students.round.training, held_out)
 
     @cached_property
     def source(self) -> str:
@@ -142,19 +138,19 @@ class AnswerHistory:
     def save(self) -> None:
         """Replace the history's file in one step."""
         self.project.cache.make_folder()
-        private_folder(self.project.cache.path(EXPORTS))
         private_folder(self._path.parent)
 
-        history = self.history
-        write_answered_rows(
-            self._path,
-            self.latest(history.rows),
-            form=self._form,
-            own_data=self._own_data,
-            tested_until_s=history.tested_until_s,
-            released_until_s=history.released_until_s,
-            failed_rounds=history.failed_rounds,
-        )
+        write_answered_rows(self._path, self.latest(self.history.rows), form=self._form, own_data=self._own_data)
+
+    def record_round(self, sample: Reservoir) -> None:
+        """Record that a round spends a sample's queries, and its share of the error budget."""
+        name = f"round {uuid.uuid4().hex}"
+        rounds = read_rounds(self.project.cache)
+        self._spend(rounds.with_tests([name], sample.rows[0].at_s, sample.rows[-1].at_s, is_round=True))
+
+    def _spend(self, spent: Rounds) -> None:
+        rounds = merge_rounds(self.project.cache, spent)
+        self.history = History(self.history.rows, rounds.tested_until_s, rounds.released_until_s, rounds.failed_rounds)
 
     @property
     def _path(self) -> Path:
@@ -173,29 +169,28 @@ class AnswerHistory:
         has_classes = reservoir.answers is not None and reservoir.answers.classes == self._pool.classes
         return has_classes and reservoir.input_format == self.input_format
 
-    def _read(self) -> tuple[History | None, str]:
-        """Return the stored history, and the fingerprint of the data whose rows it has."""
+    def _read(self) -> tuple[AnsweredRows | None, str]:
+        """Return the stored rows, and the fingerprint of the data that they include."""
         if not self._path.exists():
             return None, ""
 
         rows, state = read_answered_rows(self._path)
-        history = History(
-            rows, float(state["tested_until_s"]), float(state["released_until_s"]), int(state["failed_rounds"])
-        )
         if str(state["form"]) == self._form:
-            return history, str(state["own_data"])
+            return rows, str(state["own_data"])
 
         announce(self.project, f"The classes or the inputs have changed, so {len(rows):,} answered rows are deleted.")
-        return replace(history, rows=self.rows_of([], {}, 1.0, "")), ""
+        return self.rows_of([], {}, 1.0, ""), ""
 
     def _import_data(self) -> None:
-        """Replace the project's own rows. An earlier export counts as live queries with its file's time."""
+        """Replace the project's own rows. An earlier export counts as live queries with the time of its oldest."""
         data = self.project.stages.inputs.rows
         table = self.project.stages.students.teacher_predictions
 
         path = self.project.data_files[0].resolve()
-        is_export = path.is_relative_to(self.project.cache.path(EXPORTS).resolve())
-        at_s = path.stat().st_mtime if is_export else OWN_ROWS_S
+        at_s = OWN_ROWS_S
+        if path.is_relative_to(self.project.cache.path(EXPORTS).resolve()):
+            at_s = private_rows(self.project).oldest_query_s(path.parent)
+            self._spend(Rounds(tested_until_s=path.stat().st_mtime))
 
         answers = table.answers[:, 0]
         one_hot = answers[:, None] == np.arange(len(table.classes))
@@ -210,5 +205,5 @@ class AnswerHistory:
         )
 
         live = self.history.rows.rows(self.history.rows.at_s != OWN_ROWS_S)
-        self.history = replace(self.history, rows=live, tested_until_s=max(self.history.tested_until_s, at_s))
+        self.history = replace(self.history, rows=live)
         self.add(own)

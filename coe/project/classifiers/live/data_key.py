@@ -3,7 +3,7 @@
 from __future__ import annotations
 
 import json
-from collections.abc import Mapping
+from collections.abc import Mapping, Sequence
 from contextlib import suppress
 from pathlib import Path
 from typing import Any
@@ -15,21 +15,19 @@ from coe.deploy.ignore_file import IGNORE
 from coe.errors import Command, InvalidInput, Problem
 from coe.ledger.input_sample import Reservoir
 from coe.project.classifiers.kind import Classifiers
-from coe.project.classifiers.live.former_data import ignore_former_data
 from coe.project.classifiers.stages.inputs import data_settings
 from coe.project.classifiers.stages.multi_label import assumed_order
 from coe.project.file import FILE
 from coe.project.folder import ProjectFolder
 from coe.project.history import pin_notice
-from coe.project.project_data import ProjectData
 from coe.project.running import running
 from coe.report import formatting
 
 
-def finish_replacement(project: ProjectFolder, sample: Reservoir, former: ProjectData) -> list[str]:
-    """Keep the former data out of uploads, and return the notes on what has changed."""
+def replacement_notes(project: ProjectFolder, sample: Reservoir, ignored: Sequence[str]) -> list[str]:
+    """Return the notes on a change of `data`. `ignored` has the new entries of `.coeignore`."""
     notes = [f"`data` in {FILE} is now {describe_sample(sample)}. It was {data_settings(project).file}"]
-    if ignored := ignore_former_data(former):
+    if ignored:
         notes.append(f"listed {listed(ignored)} in {IGNORE}, so that the former data still is not uploaded")
     if project.file.prevalence:
         notes.append(f"`prevalence` in {FILE} overrides the sample's class shares; remove it if they have changed")

@@ -4,31 +4,38 @@ from __future__ import annotations
 
 import os
 import time
-from collections.abc import Mapping, Sequence
-from contextlib import ExitStack, suppress
+from collections.abc import Iterator, Sequence
+from contextlib import contextmanager, suppress
 from dataclasses import replace
 from pathlib import Path
-from typing import Any
 
+from coe.cost.fees import HOSTED_RUNNERS
 from coe.deploy.local_cluster import default_address
 from coe.errors import Command, InvalidInput, Problem, Unavailable
 from coe.ledger.input_sample import Reservoir, merge_reservoirs, read_sample_files
 from coe.ledger.sums_file import replace_file
 from coe.project.classifiers.kind import Classifiers
 from coe.project.classifiers.live.answer_history import AnswerHistory
-from coe.project.classifiers.live.data_key import data_keys, describe_sample, finish_replacement, with_data
+from coe.project.classifiers.live.candidate import drafting
+from coe.project.classifiers.live.data_key import data_keys, describe_sample, replacement_notes
 from coe.project.classifiers.live.label_file import read_class_names
 from coe.project.classifiers.live.refutation import serves_cascade_without_alert
 from coe.project.classifiers.live.retraining import retrain
 from coe.project.classifiers.live.sample_shortfall import Shortfall, expected_shortfall, observed_shortfall
-from coe.project.classifiers.live.sample_table import LAST_EXPORT, last_export, new_export_folder, write_sample
+from coe.project.classifiers.live.sample_table import create_export_folder, last_export, write_sample
+from coe.project.classifiers.stages.error_budget import LOOKS_FILE, SAMPLES_FILE, recorded_attempts
 from coe.project.classifiers.stages.inputs import data_settings
+from coe.project.classifiers.stages.reference_answers import REFERENCE_FILE
+from coe.project.draft import DraftCache
 from coe.project.file import FILE
 from coe.project.folder import ProjectFolder
 from coe.project.kind import Output
+from coe.project.layout import LAST_EXPORT
 from coe.project.on_cluster import LEDGER, collect, remote_ledger
+from coe.project.rounds import merge_rounds, read_rounds
 from coe.project.running import running
 from coe.storage import files
+from coe.types import Looks
 
 
 def export_sample(project: ProjectFolder) -> Output:
@@ -83,18 +90,41 @@ def recertify(project: ProjectFolder, labels_path: Path | None) -> Output:
         return _kept_data(sample, shortfall, path)
 
     former = current.list_data()
-    with ExitStack() as rollback:
-        rollback.callback((project.folder / FILE).write_bytes, (project.folder / FILE).read_bytes())
-        changed = _replace_data(project, data_keys(project, sample, path) | columns)
+    teacher = current.stages.students.teacher
+    paid = (REFERENCE_FILE,) if teacher is not None and teacher.runner in HOSTED_RUNNERS else ()
 
-        output = changed.check()
-        if may_keep_data and (shortfall := observed_shortfall(changed.results.stages, len(sample.rows))):
+    with drafting(project, data_keys(project, sample, path) | columns, shared=paid) as candidate:
+        with _sharing_error_budget(project, candidate.draft, sample):
+            output = Classifiers(candidate.results).check()
+            shortfall = observed_shortfall(candidate.results.stages, len(sample.rows)) if may_keep_data else None
+
+        if shortfall:
             return _kept_data(sample, shortfall, path)
         if output.failure is not None:
             return replace(output, notes=[f"{FILE} is unchanged. The sample is in {path}"])
-        rollback.pop_all()
+        ignored = candidate.commit(former)
 
-    return replace(output, notes=finish_replacement(project, sample, former))
+    output = Classifiers(ProjectFolder(project.folder, project.progress, project.go_on)).check()
+    return replace(output, notes=replacement_notes(project, sample, ignored))
+
+
+@contextmanager
+def _sharing_error_budget(project: ProjectFolder, draft: DraftCache, sample: Reservoir) -> Iterator[None]:
+    """Count all clones' tests on a sample's period against a draft's, and record its own even if they fail."""
+    period = sample.rows[0].at_s, sample.rows[-1].at_s
+    rounds = read_rounds(project.cache)
+
+    # `ErrorBudget` has no rows for another clone's attempts, so it takes them for attempts on this sample.
+    earlier = recorded_attempts(draft).beside(Looks(questions=rounds.attempts_between(*period)))
+    files.write(draft.path(LOOKS_FILE), earlier)
+
+    try:
+        yield
+    finally:
+        if new := recorded_attempts(draft).questions[len(earlier.questions) :]:
+            merge_rounds(project.cache, rounds.with_tests(new, *period, is_round=False))
+            draft.keep(SAMPLES_FILE)
+            draft.keep(LOOKS_FILE)
 
 
 def _kept_data(sample: Reservoir, shortfall: Shortfall, path: Path) -> Output:
@@ -186,14 +216,5 @@ def _sample_to_certify(project: ProjectFolder, labels_path: Path | None) -> tupl
 def _write_export(project: ProjectFolder, sample: Reservoir, labels: list[str] | None) -> tuple[Path, dict[str, str]]:
     """Write a sample to `.coe`, and delete the earlier exports that `data` does not name."""
     features = Classifiers(project).results.stages.inputs.rows.features
-    return write_sample(new_export_folder(project), sample, labels, features, data_settings(project).time)
-
-
-# --- The project's files ---
-
-
-def _replace_data(project: ProjectFolder, data: Mapping[str, Any]) -> Classifiers:
-    """Write `data` to `coe.yaml`, and open the changed project."""
-    path = project.folder / FILE
-    files.write_text(path, with_data(files.read_text(path), data))
-    return Classifiers(ProjectFolder(project.folder, project.progress, project.go_on))
+    folder = create_export_folder(project, sample.rows[0].at_s, time.time())
+    return write_sample(folder, sample, labels, features, data_settings(project).time)

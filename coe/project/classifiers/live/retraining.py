@@ -1,12 +1,11 @@
 """One round of retraining, which `coe sample --recertify` runs if the project keeps a history of answers.
 
-The new cascade is trained, certified and priced before `coe.yaml` changes. If it does not replace the running one, the
-students and the cached results are restored, so that `coe up` has nothing to do. `coe.cascade.rounds` has the rules.
+The new cascade is trained, certified and priced in a draft. If it does not replace the running one, the project's
+students and results are untouched, so that `coe up` has nothing to do. `coe.cascade.rounds` has the rules.
 """
 
 from __future__ import annotations
 
-import shutil
 from collections.abc import Sequence
 from contextlib import ExitStack
 from dataclasses import dataclass, replace
@@ -15,34 +14,29 @@ from typing import Any
 
 import numpy as np
 
-from coe.cascade.rounds import AnsweredRows, Cost, Reason, Round, reason_to_replace
+from coe.cascade.rounds import OWN_ROWS_S, AnsweredRows, Cost, Reason, Round, reason_to_replace
 from coe.errors import CannotCertify, Command, Infeasible, InvalidInput
 from coe.ledger.input_sample import Reservoir
+from coe.project.answered_rows import write_answered_rows
 from coe.project.classifiers.kind import Classifiers
 from coe.project.classifiers.live.answer_history import AnswerHistory
-from coe.project.classifiers.live.data_key import data_keys, describe_sample, finish_replacement, with_data
+from coe.project.classifiers.live.candidate import drafting
+from coe.project.classifiers.live.data_key import data_keys, describe_sample, replacement_notes
 from coe.project.classifiers.live.observing import observe_service
 from coe.project.classifiers.live.refutation import live_evidence
 from coe.project.classifiers.live.round_sample import FreshSample, answer_sample, fresh_sample, refutes
 from coe.project.classifiers.live.sample_shortfall import expected_shortfall
-from coe.project.classifiers.live.sample_table import new_export_folder, write_sample
-from coe.project.classifiers.live.saved_results import SavedResults
+from coe.project.classifiers.live.sample_table import create_export_folder, private_rows, write_sample
 from coe.project.classifiers.project import ClassifierProject
 from coe.project.classifiers.stages.error_budget import recorded_attempts
 from coe.project.classifiers.stages.input_dtype import with_input_dtype
 from coe.project.classifiers.stages.inputs import data_settings, read_rows
-from coe.project.classifiers.stages.round_files import (
-    HELD_OUT_FILE,
-    SETTINGS_FILE,
-    TRAINING_FILE,
-    RoundSettings,
-    row_keys,
-    write_answered_rows,
-)
-from coe.project.file import FILE, Data
+from coe.project.classifiers.stages.round_files import RoundSettings, row_keys
+from coe.project.file import FILE
 from coe.project.folder import ProjectFolder
 from coe.project.history import pin_notice
 from coe.project.kind import Output
+from coe.project.layout import HELD_OUT_FILE, SETTINGS_FILE, TRAINING_FILE
 from coe.report.money import dollars, monthly, monthly_invoice_usd
 from coe.storage import files
 from coe.types import Plan, Tokens
@@ -156,31 +150,24 @@ class _Trial:
         former = project.list_data()
         running_cost = None if self.running is None else _cost_of(project, self.running)
 
-        with ExitStack() as undo:
-            folder = new_export_folder(project)
-            undo.callback(shutil.rmtree, folder, ignore_errors=True)
-            data = self._write_sample(folder)
-            settings = with_data(files.read_text(project.folder / FILE), data)
+        folder = create_export_folder(project, self._oldest_query_s, self.store.now_s)
+        data = self._write_sample(folder)
 
-            saved = SavedResults(project)
-            undo.callback(saved.restore)
-            candidate = self._open_candidate(folder, data)
-            plan = self._test(candidate)
+        with drafting(project, data, released_until_s=self.queries.rows[-1].at_s) as candidate, ExitStack() as undo:
+            undo.callback(private_rows(project).delete_export, folder)
+            self._write_round(folder, candidate.results)
+            plan = self._test(candidate.results)
 
-            reason = None if plan is None else reason_to_replace(running_cost, _cost_of(candidate, plan))
+            reason = None if plan is None else reason_to_replace(running_cost, _cost_of(candidate.results, plan))
             if plan is None or reason is None:
                 return _kept(self._describe(plan, None), "run the next round after more queries")
 
-            files.write_text(project.folder / FILE, settings)
             undo.pop_all()
-
-        self.store.history = self.store.history.after(self.rows, is_released=True)
-        self.store.save()
-        saved.discard()
+            ignored = candidate.commit(former)
 
         output = Classifiers(ProjectFolder(project.folder, project.progress, project.go_on)).check()
         text = f"Replacing the running cascade. {self._describe(plan, reason)}\n\n{output.prose}"
-        return replace(output, prose=text, notes=finish_replacement(project, self._held_out_queries, former))
+        return replace(output, prose=text, notes=replacement_notes(project, self._held_out_queries, ignored))
 
     def _test(self, candidate: ClassifierProject) -> Plan | None:
         """Return the new plan, or None if there is none and the running one may stay."""
@@ -188,14 +175,18 @@ class _Trial:
         candidate.predictions()
         candidate.profiles()
 
-        self.store.history = self.store.history.after(self.rows, is_released=False)
-        self.store.save()
+        self.store.record_round(self.queries)
         try:
             return candidate.stages.plans.plan()
         except (CannotCertify, Infeasible):
             if self.running is None:
                 raise
             return None
+
+    @property
+    def _oldest_query_s(self) -> float:
+        at_s = self.rows.training.at_s
+        return float(at_s[at_s != OWN_ROWS_S].min(initial=self.queries.rows[0].at_s))
 
     @property
     def _held_out(self) -> AnsweredRows:
@@ -217,21 +208,16 @@ class _Trial:
         dtype = {} if settings.dtype is None else {"dtype": settings.dtype}
         return data_keys(project, self.queries, path) | {"classes": list(inputs.pool.classes)} | dtype | columns
 
-    def _open_candidate(self, folder: Path, data: dict[str, Any]) -> ClassifierProject:
-        """Write the round's other files, and return the project as it would be with the new data."""
-        project = self.store.project
+    def _write_round(self, folder: Path, candidate: ClassifierProject) -> None:
+        """Write the round's settings, training rows and answers beside its sample."""
         files.write(folder / SETTINGS_FILE, self._settings())
         write_answered_rows(folder / TRAINING_FILE, self.rows.training)
-
-        candidate = ClassifierProject(project.folder, project.progress, project.go_on)
-        candidate.file = project.file.model_copy(update={"data": Data.model_validate(data)})
 
         read = with_input_dtype(candidate, data_settings(candidate), read_rows(candidate))
         assert len(read) == len(self._held_out), "each answer belongs to the row at its position"
         held_out = replace(self._held_out, keys=row_keys(read.items.tolist(), read.x))
         tokens = {} if self.tokens is None else {"tokens": self.tokens[-len(held_out) :]}
         write_answered_rows(folder / HELD_OUT_FILE, held_out, **tokens)
-        return candidate
 
     def _settings(self) -> RoundSettings:
         project = self.store.project

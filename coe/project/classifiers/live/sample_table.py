@@ -3,7 +3,6 @@
 from __future__ import annotations
 
 import io
-import shutil
 from collections import Counter
 from collections.abc import Iterator, Sequence
 from datetime import UTC, datetime
@@ -17,12 +16,9 @@ from coe.data import images
 from coe.ledger.input_sample import InputFormat, Reservoir, SampledInput, as_array
 from coe.ledger.sums_file import replace_file
 from coe.project.folder import ProjectFolder
-from coe.project.project_data import EXPORTS
+from coe.project.layout import LAST_EXPORT
+from coe.project.retention import PrivateRows
 from coe.storage.permissions import private_folder
-
-LAST_EXPORT = f"{EXPORTS}/last.inputs"
-"""The queries of the last export, to which labels may refer after the service's sample has moved on."""
-HISTORY_FOLDER = f"{EXPORTS}/history"
 
 
 def last_export(project: ProjectFolder) -> Reservoir | None:
@@ -31,22 +27,16 @@ def last_export(project: ProjectFolder) -> Reservoir | None:
     return Reservoir.from_bytes(path.read_bytes(), str(path)) if path.exists() else None
 
 
-def new_export_folder(project: ProjectFolder) -> Path:
-    """Return the path for an export, after deleting those that `data` does not name, and an unused history."""
-    project.cache.make_folder()
-    exports = private_folder(project.cache.path(EXPORTS))
+def private_rows(project: ProjectFolder) -> PrivateRows:
+    """Return the live queries in a project's `.coe`."""
+    return PrivateRows(project.cache, project.file.service.ledger, project.data_files)
 
-    in_use = {folder for path in project.data_files for folder in path.resolve().parents}
-    if project.file.service.ledger.history_rows:
-        in_use.add(project.cache.path(HISTORY_FOLDER).resolve())
-    for folder in exports.iterdir():
-        if folder.is_dir() and folder.resolve() not in in_use:
-            shutil.rmtree(folder)
 
-    name = datetime.now(UTC).strftime("%Y%m%dT%H%M%S")
-    while (exports / name).exists():
-        name += "+"
-    return exports / name
+def create_export_folder(project: ProjectFolder, oldest_s: float, now_s: float) -> Path:
+    """Create the folder for an export, after deleting the earlier ones that `data` does not name."""
+    store = private_rows(project)
+    store.delete_unused_exports()
+    return store.create_export(oldest_s, now_s)
 
 
 def write_sample(

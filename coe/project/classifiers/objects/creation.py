@@ -11,7 +11,7 @@ from typing import Any
 
 from coe.errors import InvalidInput, Problem
 from coe.project import consent
-from coe.project.cache import digest
+from coe.project.cache import FOLDER, digest
 from coe.project.captured_data import warn_of_captures
 from coe.project.classifiers.label_types import label_type_of
 from coe.project.classifiers.objects.deployments import check_no_bare_deployment, write_deployments
@@ -30,6 +30,7 @@ from coe.project.classifiers.objects.remedies import in_users_terms, saving
 from coe.project.classifiers.objects.thresholds import Threshold, threshold_keys, thresholds_by_model, with_class_labels
 from coe.project.classifiers.objects.verification import verify_models
 from coe.project.file import FILE, read_project
+from coe.project.lock import hold_lock
 from coe.storage import files
 
 MODELS = "saved-models"
@@ -74,10 +75,11 @@ def write_project(
         _verify(staging, folder, objects, examples)
         warn_of_captures(staging, sorted((staging / MODELS).iterdir()), stacklevel=3)
 
-        for name in (MODELS, DATA):
-            shutil.rmtree(folder / name, ignore_errors=True)
-            (staging / name).rename(folder / name)
-        (staging / FILE).replace(folder / FILE)
+        with hold_lock(folder / FOLDER, "Project.create"):
+            for name in (MODELS, DATA):
+                shutil.rmtree(folder / name, ignore_errors=True)
+                (staging / name).rename(folder / name)
+            (staging / FILE).replace(folder / FILE)
 
     consent.agree(consent.of_members(folder, read_project(folder)))
 

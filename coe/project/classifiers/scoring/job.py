@@ -29,6 +29,7 @@ from coe.project.classifiers.scoring.state import JobState
 from coe.project.classifiers.scoring.table_notes import TableNotes, describe_id_types
 from coe.project.classifiers.stages.long_texts import long_row_notes, uncertified_row_notes
 from coe.project.classifiers.stages.prompted_models import reply_warnings
+from coe.project.folder import locked
 from coe.report.jobs import Estimate, JobBill
 from coe.scoring.passes import PassRunner
 from coe.scoring.result_file import ResultFile
@@ -56,9 +57,13 @@ def run_job(
     output = ResultFile(destination, source, escapes_formulas=options.escape_formulas, in_parts=options.parts)
     output.check_place()
     scoring = ScoringProject(project, source, options)
-    plan = project.plan() if scoring.uses_certified else None
-    if plan is not None and plan.cascade != plan.cascade.unmonitored:
-        plan = project.stages.plans.unmonitored_plan()
+
+    plan = None
+    if scoring.uses_certified:
+        with locked(project, "coe score"):  # the job itself writes only to its own files
+            plan = project.plan()
+            if plan.cascade != plan.cascade.unmonitored:
+                plan = project.stages.plans.unmonitored_plan()
 
     project.progress(f"reading {source.name}", 0, 1)
     sample = PilotRows.read(scoring, options.seed)

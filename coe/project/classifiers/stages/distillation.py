@@ -290,13 +290,16 @@ class Distillation:
             return list(self._load_or_train(training_set, fingerprints).items())
 
     def _load_or_train(self, data: TrainingSet, fingerprints: Mapping[Recipe, str]) -> dict[str, Member | str]:
+        project = self._project
         newer = self._newer_than_stored(fingerprints)
 
         outcomes: dict[str, Member | str] = {}
         for recipe, data_fingerprint in fingerprints.items():
             lacks_original = isinstance(recipe, Float16) and not isinstance(outcomes.get(recipe.original.name), Member)
             if recipe not in newer and not lacks_original:
-                for outcome in load_or_train_students(data, data_fingerprint, [recipe], self._project.progress):
+                for outcome in load_or_train_students(
+                    data, data_fingerprint, [recipe], project.progress, project.students_folder
+                ):
                     outcomes[recipe.name] = outcome
 
         if newer:

@@ -3,21 +3,29 @@
 from __future__ import annotations
 
 from collections.abc import Sequence
-from contextlib import AbstractContextManager
+from contextlib import AbstractContextManager, suppress
 
 from coe.members.embedding_store import EmbeddingStore, storing_embeddings
 from coe.project.classifiers.stages.stored_results import stored_result
 from coe.project.folder import ProjectFolder
-
-FOLDER = "embeddings"
+from coe.project.layout import EMBEDDED_DATA, EMBEDDINGS
+from coe.storage.versioned import write_fields
 
 
 def embedding_once(project: ProjectFolder) -> AbstractContextManager[EmbeddingStore]:
     """Return a context in which students embed only the texts that the project has not stored."""
-    return storing_embeddings(project.cache.path(FOLDER))
+    return storing_embeddings(project.cache.path(EMBEDDINGS))
 
 
 def delete_other_embeddings(project: ProjectFolder, texts: Sequence[str]) -> None:
     """Delete the embeddings of all texts but these, so that none outlives its row. Unchanged texts skip this."""
-    store = EmbeddingStore(project.cache.path(FOLDER))
-    stored_result(project.cache, "embedded-texts", None, ascii(texts), lambda: store.delete_all_but(texts))
+    cache = project.cache
+    data_file = "" if project.file.data is None else project.file.data.file
+
+    def delete() -> None:
+        EmbeddingStore(cache.path(EMBEDDINGS)).delete_all_but(texts)
+        with suppress(OSError):  # a read-only folder
+            cache.make_folder()
+            write_fields(cache.path(EMBEDDED_DATA), {"file": data_file})  # the rest expires with that file
+
+    stored_result(cache, "embedded-texts", None, ascii((data_file, texts)), delete)

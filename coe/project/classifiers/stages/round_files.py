@@ -1,14 +1,11 @@
-"""The files of a retraining round, which lie beside its sample in `.coe/recent`, and the format of answered rows."""
+"""The files of a retraining round, which lie beside its sample in `.coe/recent`."""
 
 from __future__ import annotations
 
 import hashlib
-import io
-import zipfile
 from collections.abc import Iterable
-from dataclasses import dataclass, fields
+from dataclasses import dataclass
 from functools import cached_property
-from itertools import accumulate, pairwise
 from pathlib import Path
 from typing import Any, Literal
 
@@ -16,21 +13,15 @@ import numpy as np
 from numpy.typing import NDArray
 
 from coe.cascade.rounds import AnsweredRows
-from coe.errors import InvalidInput, Problem, check_version
 from coe.ledger.input_sample import content_of
-from coe.ledger.sums_file import replace_file
+from coe.project.answered_rows import read_answered_rows
 from coe.project.folder import ProjectFolder
-from coe.project.project_data import EXPORTS
+from coe.project.layout import EXPORTS, HELD_OUT_FILE, SETTINGS_FILE, TRAINING_FILE
 from coe.storage import files
 from coe.types import FrozenModel, Tokens
 from coe.types.pool import Column
 
-SETTINGS_FILE = "round.json"
-TRAINING_FILE = "training.npz"
-HELD_OUT_FILE = "held-out.npz"
-_VERSION = 1
 _HASH_CHARS = 16
-_COLUMNS = tuple(field.name for field in fields(AnsweredRows) if field.name != "x")
 
 
 class RoundSettings(FrozenModel):
@@ -107,53 +98,3 @@ def row_keys(ids: Iterable[str], x: NDArray[Any]) -> NDArray[np.str_]:
 def source_of(fingerprint: str) -> str:
     """Return a model's fingerprint as it is stored with each answer."""
     return fingerprint[:_HASH_CHARS]
-
-
-def write_answered_rows(path: Path, rows: AnsweredRows, **extra: Any) -> None:
-    """Write rows and further arrays to a private file, which needs no pickle."""
-    arrays = {name: getattr(rows, name) for name in _COLUMNS}
-    if rows.x.dtype.hasobject:
-        contents = [content_of(row) for row in rows.x]
-        is_text = any(isinstance(cell, str) for cell in rows.x[:1, 0])
-        arrays["texts" if is_text else "files"] = np.frombuffer(b"".join(contents), dtype=np.uint8)
-        arrays["sizes"] = np.array([len(content) for content in contents], dtype=np.int64)
-    else:
-        arrays["x"] = rows.x
-
-    content = io.BytesIO()
-    np.savez(content, version=_VERSION, **arrays, **extra)
-    replace_file(path, content.getvalue())
-
-
-def read_answered_rows(path: Path) -> tuple[AnsweredRows, dict[str, Any]]:
-    """Return the rows and the further arrays of `write_answered_rows`.
-
-    Raises:
-        InvalidInput: The file is missing, damaged, or of a newer release.
-    """
-    try:
-        with path.open("rb") as file, np.load(file) as stored:
-            arrays = dict(stored)
-        check_version(str(path), int(arrays.pop("version")), _VERSION)
-
-        x = _pop_inputs(arrays)
-        return AnsweredRows(x, **{name: arrays.pop(name) for name in _COLUMNS}), arrays
-    except (OSError, ValueError, KeyError, EOFError, NotImplementedError, RuntimeError, zipfile.BadZipFile):
-        is_round = path.name in (TRAINING_FILE, HELD_OUT_FILE)
-        remedy = "restore it, or name other rows in `data`" if is_round else "remove it"
-        raise InvalidInput(Problem(str(path), "cannot be read as answered queries", remedy=remedy)) from None
-
-
-def _pop_inputs(arrays: dict[str, Any]) -> NDArray[Any]:
-    if "x" in arrays:
-        return np.asarray(arrays.pop("x"))
-
-    is_text = "texts" in arrays
-    joined = arrays.pop("texts" if is_text else "files").tobytes()
-    contents = (joined[start:end] for start, end in pairwise([0, *accumulate(arrays.pop("sizes").tolist())]))
-    return as_cells(contents, is_text=is_text)
-
-
-def as_cells(contents: Iterable[bytes], *, is_text: bool) -> NDArray[Any]:
-    """Return texts, records or image files as inputs of shape (rows, 1)."""
-    return np.array([content.decode() if is_text else content for content in contents], dtype=object).reshape(-1, 1)
