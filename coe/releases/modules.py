@@ -14,6 +14,7 @@ from types import ModuleType
 from typing import Any
 
 _LIBRARIES = ("catboost", "endpoint", "lightgbm", "onnx", "openai", "sklearn", "torch", "transformers", "xgboost")
+_CHECK = "coe.project.classifiers.check"
 _REPORT_FOLDERS = {
     "sums": "activity audits ledger_totals quantile_sketch queries running_totals window",
     "pricing": "bill charges cloud_lines timeline",
@@ -43,6 +44,11 @@ MODULES = {
     "coe.plugins": "coe.utils.plugins",
     "coe.prices": "coe.cost",
     "coe.profiler": "coe.members",
+    "coe.project.check": f"{_CHECK}.result",
+    **{
+        f"coe.project.classifiers.{name}": f"{_CHECK}.{name}"
+        for name in ("cheaper_model", "instance_notes", "simpler_option")
+    },
     "coe.project.classifiers.check_samples": "coe.project.classifiers.serve.check_samples",
     "coe.records": "coe.types.records",
     **{
@@ -61,11 +67,16 @@ MODULES = {
     "coe.serving.ready": "coe.deploy.service",
     "coe.simulator.planning": "coe.scheduler.api",
     "coe.table": "coe.types.tables",
+    "coe.types.watching": "coe.types.observability",
 }
 """Module of an earlier release -> its place today, also of the modules in it."""
 
 RENAMED = {
     "coe.profiler.predict.load_data": "coe.data.dataset:read_data",
+    f"{_CHECK}.CheaperModel": f"{_CHECK}.cheaper_model:CheaperModel",
+    f"{_CHECK}.Check": f"{_CHECK}.result:Check",
+    f"{_CHECK}.LabeledAccuracy": f"{_CHECK}.findings:LabeledAccuracy",
+    f"{_CHECK}.OnLabels": f"{_CHECK}.findings:LabeledAccuracy",
     "coe.runners.base.Said": "coe.members.base:BatchReply",
     "coe.serving.cluster.load_state": "coe.deploy.local_cluster:current",
 }
@@ -79,6 +90,15 @@ def place_today(module: str) -> str | None:
     parent, _, name = module.rpartition(".")
     place = place_today(parent) if parent else None
     return place and MODULES.get(f"{place}.{name}", f"{place}.{name}")
+
+
+def renamed(module: str, name: str) -> Any:
+    """Return what a name in a module of an earlier release stands for. Pickles look up their classes by such names."""
+    if f"{module}.{name}" not in RENAMED:
+        raise AttributeError(f"module '{module}' has no attribute '{name}'")
+
+    home, _, attribute = RENAMED[f"{module}.{name}"].partition(":")
+    return getattr(import_module(home), attribute)
 
 
 class _Moved(MetaPathFinder, Loader):
@@ -101,8 +121,7 @@ class _Moved(MetaPathFinder, Loader):
         old, today = module.__name__, import_module(place_today(module.__name__) or "")
 
         def found(name: str) -> Any:
-            home, _, inside = RENAMED.get(f"{old}.{name}", "").partition(":")
-            return getattr(import_module(home), inside) if home else getattr(today, name)
+            return renamed(old, name) if f"{old}.{name}" in RENAMED else getattr(today, name)
 
         module.__dict__["__getattr__"] = found
 

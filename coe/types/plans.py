@@ -10,10 +10,37 @@ from coe.types.base import (
 )
 from coe.types.hardware import Profiles, provenance
 from coe.types.load_limits import load_limits, needs_load_balancer, proxy_per_s
-from coe.types.plan_parts import CostLine, Placement, PlanFields
+from coe.types.plan_parts import (
+    Baseline,
+    CostLine,
+    LoadPoint,
+    Placement,
+    PlanFields,
+    PlannedNodes,
+    PredictedCost,
+    RouterPlacement,
+    Sensitivity,
+    SolverReport,
+    Tried,
+)
 from coe.types.provenance import describe_timing_origin
 from coe.types.quotas import family_limits
 from coe.utils.frames import to_frame
+
+# Pickles of releases up to 0.3.0 look for the parts of a plan in this module.
+__all__ = [
+    "Baseline",
+    "CostLine",
+    "LoadPoint",
+    "Placement",
+    "Plan",
+    "PlannedNodes",
+    "PredictedCost",
+    "RouterPlacement",
+    "Sensitivity",
+    "SolverReport",
+    "Tried",
+]
 
 _BUSY_TIME = "  Small batches take more time per query, so busy time can exceed utilization, which assumes full ones."
 

@@ -45,8 +45,9 @@ IMPORTS = {
     "gateway": "errors utils types storage llm web ledger cost report gateway.routes cluster servers",
     "deploy": "errors utils types storage web ledger cost planner router report scheduler methods members profiling scoring "
     "cluster servers serving",
-    "project": "errors utils types storage llm data web ledger cost cascade planner router report gateway.routes simulator "
-    "scheduler servers.planning methods members students profiling scoring cluster servers serving gateway deploy",
+    "project": "errors utils types releases storage llm data web ledger cost cascade planner router report "
+    "gateway.routes simulator scheduler servers.planning methods members students profiling scoring cluster servers "
+    "serving gateway deploy",
     "classifier": "errors types storage data cost cascade members students profiling project",
     "cli": "errors utils types releases storage data web ledger cost cascade planner router report gateway.routes "
     "simulator scheduler servers.planning methods members profiling serving gateway deploy project",
