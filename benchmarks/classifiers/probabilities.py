@@ -28,6 +28,7 @@ from coe.data.dataset import read_data
 from coe.members.base import make_runner
 from coe.router.queries import Answers, MemberReply
 from coe.serving.active_plan import ActivePlan
+from coe.serving.surroundings import ModelAccess
 from coe.simulator.virtual_clock import run_virtually
 from coe.types import BoolArray, FloatArray, Placement
 
@@ -61,7 +62,7 @@ async def served_probabilities(plan: coe.Plan, folder: Path) -> FloatArray:
     async def call(placement: Placement, batch: Any) -> MemberReply:
         return MemberReply(runners[placement.member].predict(batch), 0.0)
 
-    router = ActivePlan(plan, None, call, "router", clock=asyncio.get_running_loop().time)
+    router = ActivePlan(plan, ModelAccess(call), clock=asyncio.get_running_loop().time)
     probs = []
     for request in np.array_split(items, len(items) // REQUEST_ITEMS):
         answers = await router.predict({str(number): item for number, item in enumerate(request)}, 60.0)

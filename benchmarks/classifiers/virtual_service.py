@@ -15,11 +15,12 @@ import numpy as np
 
 import coe
 from coe.router.audits import AuditSampler, with_alert_threshold
-from coe.router.demand import DemandMeter
 from coe.router.queries import MemberReply, Overloaded
 from coe.serving.active_plan import ActivePlan
+from coe.serving.router_config import RouterSettings
+from coe.serving.surroundings import ModelAccess
 from coe.simulator.virtual_clock import VirtualLoop
-from coe.types import FloatArray, Placement
+from coe.types import FloatArray, Placement, Scaling
 from coe.types.records import Answer
 
 T = TypeVar("T")
@@ -73,7 +74,7 @@ class VirtualService:
         project: A project from `write_project`.
         age_s: How long ago the virtual clock starts.
         seed: The seed of the audits and of the sample of inputs.
-        demand: Measures the work for autoscaling.
+        scaling: The autoscaling settings, with which the router measures its demand.
         speedup: How many times faster than planned the models are.
     """
 
@@ -82,7 +83,7 @@ class VirtualService:
         project: coe.Project,
         age_s: float = 3600.0,
         seed: int = 0,
-        demand: DemandMeter | None = None,
+        scaling: Scaling | None = None,
         speedup: float = 1.0,
     ) -> None:
         plan = project.plan()
@@ -103,13 +104,12 @@ class VirtualService:
 
         self.router = ActivePlan(
             plan,
-            str(project.folder / ".coe/ledger"),
-            self._call,
-            "router",
-            limits=project.file.service.ledger,
+            ModelAccess(self._call),
+            RouterSettings(
+                ledger_dir=str(project.folder / ".coe/ledger"), ledger=project.file.service.ledger, scaling=scaling
+            ),
             sampler=sampler,
             clock=self.now_s,
-            demand=demand,
             sample_seed=seed,
         )
 

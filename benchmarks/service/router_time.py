@@ -55,6 +55,8 @@ from coe.serving.http.number_arrays import loads
 from coe.serving.http.protocol import Service
 from coe.serving.http.web import application
 from coe.serving.replica_server import ReplicaServer
+from coe.serving.router_config import RouterSettings
+from coe.serving.surroundings import ModelAccess
 from coe.serving.transport import Address, ReplicaConnection
 from coe.simulator.arrivals import poisson, stream
 from coe.types import Access, Placement, Plan
@@ -305,8 +307,8 @@ def _router(pipe: Connection, members: dict[str, Address], setup: RouterSetup, c
     async def served() -> None:
         for connection in connections.values():
             await connection.open()
-        active = ActivePlan(plan, tempfile.mkdtemp(prefix="coe-ledger-"), call, "router")
-        service = Service(plan, Access(), active.predict, lambda: active.is_alive, list, active.totals)
+        active = ActivePlan(plan, ModelAccess(call), RouterSettings(ledger_dir=tempfile.mkdtemp(prefix="coe-ledger-")))
+        service = Service(plan, Access(), active.predict, lambda: not active.jobs.failures(), list, active.totals)
         listener = socket.create_server((HERE, 0))
         api = application(service, submit=None if without else active.submit)
         DirectProtocol.routes = api.direct_routes

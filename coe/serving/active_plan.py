@@ -11,11 +11,12 @@ import os
 import random
 import time
 from collections import Counter
-from collections.abc import Callable, Collection, Mapping
+from collections.abc import Callable, Collection, Iterator, Mapping
 from contextlib import suppress
 from dataclasses import replace
+from functools import partial
 from pathlib import Path
-from typing import TYPE_CHECKING, NamedTuple
+from typing import TYPE_CHECKING
 
 import numpy as np
 
@@ -36,29 +37,32 @@ from coe.router.context import RouterContext
 from coe.router.core import RouterCore
 from coe.router.decision_counter import DecisionCounter
 from coe.router.demand import DemandMeter
-from coe.router.queries import AnswersCallback, Call, CostTracker, LateReply, MemberReply, ModelFailed, Unanswered
+from coe.router.queries import AnswersCallback, CostTracker, LateReply, ModelFailed, Unanswered
 from coe.router.sample_answers import SampleAnswers, has_free_idle_time
 from coe.router.scaling import deployed_placements
 from coe.router.work import mean_length
+from coe.serving.background_jobs import BackgroundJob, JobSupervisor
 from coe.serving.cluster_snapshot import Cluster
 from coe.serving.cluster_watch import ClusterWatch
-from coe.serving.drift_state import DriftMemory, DriftStore, FolderStore
+from coe.serving.drift_state import DriftMemory, FolderStore
 from coe.serving.http.text_counts import LONG_TEXTS, TRUNCATED_TEXTS
 from coe.serving.ledgers import open_ledger
-from coe.serving.live_totals import AskRouter, LiveTotals
+from coe.serving.live_totals import LiveTotals
 from coe.serving.readiness import Readiness
 from coe.serving.recorder import Recorder, drop_dead_nodes
 from coe.serving.replica_discovery import EVERY_S, follow
+from coe.serving.router_config import RouterSettings
 from coe.serving.shared_totals import SharedTotals
 from coe.serving.startup import Startup
+from coe.serving.surroundings import ClusterView, ModelAccess, ReplicaNodes
 from coe.serving.transport import NoReplica
-from coe.types import Plan, Scaling
+from coe.types import Plan
 from coe.types.records import Answer, Record
 from coe.types.sums import HOUR_S, RouterFacts
 from coe.web.clock import now_s
 
 if TYPE_CHECKING:
-    from coe.serving.tracing import QueryTracing
+    from opentelemetry.trace import Tracer
 
 log = logging.getLogger("coe.router")
 
@@ -80,142 +84,148 @@ SERVE_MESSAGE_BYTES = 4 * 2**20
 MAX_BATCH_FRACTION = 0.9
 """The fraction of a message that a batch may fill. The rest is left for overhead."""
 
-ReplicaNodes = Mapping[str, Mapping[str, str]]
-"""The node of each running replica, by deployment and replica ID."""
-
-
-class Peers(NamedTuple):
-    """A router's own ID, and the function with which it fetches another router's totals."""
-
-    router_id: str
-    fetch_totals: AskRouter
-
 
 class ActivePlan:
     """Answers queries with a plan, and accounts for them. `start` needs an event loop, but the constructor does not.
 
     Args:
         plan: The plan to serve.
-        ledger_dir: The directory of the ledger; None disables it.
-        call: Sends a batch to a placement's replicas.
-        router: The name of this router.
-        followed: The deployments whose number of replicas may change.
-        limits: The limits on the size and age of the ledger's files.
-        tracing: Creates spans for queries; None disables tracing.
+        models: The access to its models.
+        settings: The router's settings. By default, the fleet is fixed and there is no ledger.
+        cluster: The router's view of the cluster. By default, it is alone.
         sampler: The audit sampler for this plan; None disables audits.
+        tracer: Creates spans for queries; None disables tracing.
         clock: Returns the time in seconds.
-        alive_nodes: Returns the IDs of the cluster's live nodes. Without it, a node that has replied is billed forever.
-        running: Returns the running replicas. May block.
-        peers: The link to the other routers; None if there can be only one.
-        node: The ID of this router's node.
-        demand: Measures the work for autoscaling; None for a fixed fleet.
-        cold_tiers: Detects models at zero replicas; None for a fixed fleet.
-        cluster: The source of the nodes' lifetimes and of pending replicas; None outside of Ray.
-        scaling: The autoscaling settings; None for a fixed fleet.
-        drift_store: Keeps the state of audits and alerts in the cluster, in addition to the ledger's directory.
-        withdraw: Asks a replica to drop a call that is overdue.
-        is_starting: Returns whether a model has yet to load for the first time.
         sample_seed: The seed of the sample of inputs; None draws one.
+
+    Attributes:
+        totals: The live totals, for pages and metrics.
+        readiness: Knows which tiers can answer.
+        demand: Measures the work for autoscaling; None for a fixed fleet.
+        jobs: The queues and the other background jobs of this plan.
     """
 
     def __init__(
         self,
         plan: Plan,
-        ledger_dir: str | None,
-        call: Call,
-        router: str,
-        followed: Collection[str] = (),
-        limits: LedgerLimits | None = None,
-        tracing: QueryTracing | None = None,
+        models: ModelAccess,
+        settings: RouterSettings | None = None,
+        cluster: ClusterView | None = None,
+        *,
         sampler: AuditSampler | None = None,
+        tracer: Tracer | None = None,
         clock: Callable[[], float] = now_s,
-        alive_nodes: Callable[[], Collection[str]] | None = None,
-        running: Callable[[], ReplicaNodes] = dict,
-        peers: Peers | None = None,
-        node: str = "",
-        demand: DemandMeter | None = None,
-        cold_tiers: ColdTiers | None = None,
-        cluster: Cluster | None = None,
-        scaling: Scaling | None = None,
-        drift_store: DriftStore | None = None,
-        withdraw: Callable[[asyncio.Future[MemberReply]], None] = lambda _call: None,
-        is_starting: Callable[[], bool] = bool,
         sample_seed: int | None = None,
     ) -> None:
         self.plan = plan
-        self.demand = demand
-        self._cold_tiers = cold_tiers
-        self._autoscaled = followed
+        self._models = models
+        self._settings = settings or RouterSettings()
+        self._cluster = cluster or ClusterView()
         self._sampler = sampler
         self._clock = clock
-        self._list_alive_nodes = alive_nodes
-        self._list_replicas = running
-        self._peers = peers
-        self._withdraw = withdraw
-        self._is_starting = is_starting
 
         self._peer_ids: Collection[str] = ()
         self._failure_counts: Counter[str] = Counter()  # by deployment
         self._last_errors: dict[str, tuple[float, str]] = {}  # member -> (time, message) of its last exception
-        self._tasks: tuple[asyncio.Task[None], ...] = ()
 
-        self.totals = LiveTotals(
-            plan,
-            clock,
-            router,
+        # Accounting.
+        self.totals = self._build_totals()
+        self._recorder = self._open_recorder()
+        self._startup = Startup(self._recorder.started_s, self._is_starting, clock)
+        self._reader = self._cluster.new_reader()
+        self._watch = None if self._reader is None else self._attach_watch(self._reader)
+
+        # Routing.
+        scaling = self._settings.scaling
+        self._placements = deployed_placements(plan, scaling)
+        self.readiness = self._build_readiness()
+        self.demand = None if scaling is None else DemandMeter(plan, scaling)
+        self._decisions = None if plan.answer_profile is None else DecisionCounter(plan.answer_profile)
+        context = self._router_context(tracer)
+        self._core = self._build_core(context)
+
+        # Monitoring.
+        self._inputs: InputSampler | AnsweredSampler | None = None
+        self._sample_expiry: SampleExpiry | None = None
+        self._attach_input_sample(sample_seed, context)
+        self._drift = self._restore_drift_state()
+        self._check_for_shift()
+
+        self.jobs = JobSupervisor(self._background_jobs())
+
+    def _build_totals(self) -> LiveTotals:
+        totals = LiveTotals(
+            self.plan,
+            self._clock,
+            self._cluster.router_name,
             waiting=self._queue_lengths,
             ledger=lambda: self._recorder.ledger,
             raised=self._recent_errors,
         )
-        if peers is not None:
-            audit_settings = None if sampler is None else sampler.audits
-            self.totals.shared = SharedTotals(self.totals.running, peers.router_id, repr(audit_settings))
+        if self._settings.has_peers:
+            audits = None if self._sampler is None else self._sampler.audits
+            totals.shared = SharedTotals(totals.running, self._cluster.router_id, repr(audits))
+        return totals
 
-        ledger = open_ledger(plan, ledger_dir, limits, clock)
-        self._recorder = Recorder(plan, ledger, clock, self.totals.record)
-        self._startup = Startup(self._recorder.started_s, is_starting, clock)
-        if node and plan.router.shares_node:
-            self._recorder.router_nodes.add(node)
+    def _open_recorder(self) -> Recorder:
+        ledger = open_ledger(self.plan, self._settings.ledger_dir, self._settings.ledger, self._clock)
+        recorder = Recorder(self.plan, ledger, self._clock, self.totals.record)
+        if self._cluster.node_id and self.plan.router.shares_node:
+            recorder.router_nodes.add(self._cluster.node_id)
+        return recorder
 
-        self._watch = None
-        if cluster is not None:
-            self._watch = ClusterWatch(plan, scaling, cluster, self._recorder, clock)
-            self.totals.pending = self._watch.pending
-            self.totals.startups = self._watch.startups
+    def _attach_watch(self, reader: Cluster) -> ClusterWatch:
+        watch = ClusterWatch(self.plan, self._settings.scaling, reader, self._recorder, self._clock)
+        self.totals.pending = watch.pending
+        self.totals.startups = watch.startups
+        return watch
 
-        placements = deployed_placements(plan, scaling)
-        member_deployments = [(member, p.deployment) for p in placements for member in p.members]
-        self.readiness = Readiness(
-            plan.cascade,
-            member_deployments,
+    def _build_readiness(self) -> Readiness:
+        return Readiness(
+            self.plan.cascade,
+            [(member, p.deployment) for p in self._placements for member in p.members],
             time.monotonic,
-            plan.outages,
-            allows_degraded=not plan.workload.rejects_degraded,
+            self.plan.outages,
+            allows_degraded=not self.plan.workload.rejects_degraded,
         )
-        self._decisions = None if plan.answer_profile is None else DecisionCounter(plan.answer_profile)
-        context = self._router_context(call, tracing)
-        self._core = RouterCore(plan.cascade, placements, context, sampler)
 
-        self._inputs: InputSampler | AnsweredSampler | None = None
-        self._sample_expiry = None
-        if ledger_dir is not None and limits is not None and limits.input_rows:
-            self._inputs = self._start_sample(Path(ledger_dir).expanduser(), limits, sample_seed, context)
-            self.totals.samples_inputs = True
-            self.totals.input_sample_alerts = self._inputs.alerts
-        elif ledger_dir is not None:
-            self._sample_expiry = SampleExpiry(Path(ledger_dir).expanduser())
+    def _build_core(self, context: RouterContext) -> RouterCore:
+        core = RouterCore(self.plan.cascade, self._placements, context, self._sampler)
+        if core.audits is not None:
+            self._recorder.record(core.audits.sampler.settings_record(self._clock()))
 
+        # A call to an empty overflow deployment would wait for a node, so it gets none until its replicas are known.
+        for placement in self.plan.placements:
+            if placement.is_overflow and self._settings.scaling is not None:
+                core.resize(placement.deployment, 0)
+        return core
+
+    def _restore_drift_state(self) -> DriftMemory | None:
         audits = self._core.audits
-        if audits is not None:
-            self._recorder.record(audits.sampler.settings_record(clock()))
+        if audits is None and self._decisions is None:
+            return None
 
-        self._drift = None
-        if audits is not None or self._decisions is not None:
-            folder_store = None if ledger_dir is None else FolderStore(ledger_dir)
-            stores = [store for store in (folder_store, drift_store) if store is not None]
-            self._drift = DriftMemory(self.totals, None if audits is None else audits.controller, stores, clock)
-            self.totals.drift_state_alerts = self._drift.alerts
-            self._check_for_shift()
+        ledger_dir = self._settings.ledger_dir
+        folder_store = None if ledger_dir is None else FolderStore(ledger_dir)
+        stores = [store for store in (folder_store, self._cluster.drift_store) if store is not None]
+
+        drift = DriftMemory(self.totals, None if audits is None else audits.controller, stores, self._clock)
+        self.totals.drift_state_alerts = drift.alerts
+        return drift
+
+    def _attach_input_sample(self, seed: int | None, context: RouterContext) -> None:
+        """Sample the inputs if the settings ask for it. Otherwise, let earlier samples expire."""
+        if self._settings.ledger_dir is None:
+            return
+
+        folder = Path(self._settings.ledger_dir).expanduser()
+        if not self._settings.ledger.input_rows:
+            self._sample_expiry = SampleExpiry(folder)
+            return
+
+        self._inputs = self._start_sample(folder, self._settings.ledger, seed, context)
+        self.totals.samples_inputs = True
+        self.totals.input_sample_alerts = self._inputs.alerts
 
     def _start_sample(
         self, folder: Path, limits: LedgerLimits, seed: int | None, context: RouterContext
@@ -232,9 +242,16 @@ class ActivePlan:
         core.sample_answers = SampleAnswers(self.plan, sample, core.tiers[-1], core.audits, context)
         return sample
 
-    def _router_context(self, call: Call, tracing: QueryTracing | None) -> RouterContext:
+    def _router_context(self, tracer: Tracer | None) -> RouterContext:
         plan = self.plan
-        record = self._record
+        models = self._models
+        scaling = self._settings.scaling
+
+        tracing = None
+        if tracer is not None:
+            from coe.serving.tracing import QueryTracing
+
+            tracing = QueryTracing(tracer, self._clock)
 
         prices = {p.deployment: usd_per_busy_s(plan.offer(p.node_type), p.billed_share) for p in plan.all_placements}
         free_deployments = [p.deployment for p in plan.all_placements if p.api is not None and plan.api(p.api).is_free]
@@ -266,10 +283,10 @@ class ActivePlan:
             on_long_texts=lambda count: LONG_TEXTS.update({plan.workload.reference: count}),
             decoding_s=_decoding_estimate(plan),
             decoding_threads=_decoding_threads(plan),
-            call=call,
-            withdraw=self._withdraw,
+            call=models.call,
+            withdraw=models.withdraw,
             clock=self._clock,
-            record=record if tracing is None else tracing.recording(record),
+            record=self._record if tracing is None else tracing.recording(self._record),
             on_call_failure=self._on_call_failure,
             on_call_success=self.readiness.answered,
             on_reply_from_node=self._recorder.note_node,
@@ -279,8 +296,155 @@ class ActivePlan:
             costs=CostTracker(prices, TRUNCATED_TEXTS),
             free_deployments=free_deployments,
             demand=self.demand,
-            cold_tiers=self._cold_tiers,
+            cold_tiers=None if scaling is None else ColdTiers(plan, scaling, models.has_replica, models.request_start),
         )
+
+    def _background_jobs(self) -> Iterator[BackgroundJob]:
+        core = self._core
+
+        # A queue that has crashed may have lost track of its batches, which only a new router can repair.
+        for number, tier in enumerate(core.tiers, start=1):
+            yield BackgroundJob(f"queue of tier {number}", tier.run, tolerated_crashes=0)
+
+        yield BackgroundJob("ledger", self._flush_periodically)
+        if core.sample_answers is not None and core.sample_answers.is_free:
+            yield BackgroundJob("sample answers", core.sample_answers.run)
+        if self._drift is not None:
+            yield BackgroundJob("drift state", self._drift.save_periodically)
+
+        if self._settings.scaling is not None:
+            names = [placement.deployment for placement in self._placements]
+            yield BackgroundJob("replica counts", partial(follow, names, core.resize, running=self._cluster.running))
+        if self._reader is not None:
+            yield BackgroundJob("dead nodes", partial(drop_dead_nodes, self._recorder, self._reader.alive_nodes))
+        if self._watch is not None:
+            yield BackgroundJob("cluster watch", self._watch.run)
+
+        if self._settings.has_peers:
+            yield BackgroundJob("peer routers", self._track_peers)
+            yield BackgroundJob("shared totals", self._exchange_totals_periodically)
+
+    # --- The router's interface ---------------------------------------------------------------------------------------
+
+    def start(self) -> None:
+        """Start the background jobs, unless they are already running. The first query does so too."""
+        self.jobs.start()
+
+    @property
+    def router_count(self) -> int:
+        """The number of running routers, including this one."""
+        return len(self._peer_ids) + 1
+
+    @property
+    def obtainable_replicas(self) -> Mapping[str, int]:
+        """The most replicas of each deployment for which the cluster cannot add a node."""
+        return {} if self._watch is None else self._watch.shortages.obtainable
+
+    @property
+    def started_s(self) -> float:
+        """The time from which the nodes are billed to this plan."""
+        return self._recorder.started_s
+
+    async def predict(self, items: Mapping[str, np.ndarray], timeout_s: float) -> list[Answer | Unanswered]:
+        """Answer items. See `RouterCore.predict`."""
+        self.jobs.start()
+        if self._inputs is not None:
+            self._inputs.offer(items, self._clock())
+        return await self._core.predict(items, timeout_s=timeout_s)
+
+    def submit(self, items: Mapping[str, np.ndarray], timeout_s: float, on_answers: AnswersCallback) -> None:
+        """Answer items through a callback. See `RouterCore.submit`."""
+        self.jobs.start()
+        if self._inputs is not None:
+            self._inputs.offer(items, self._clock())
+        self._core.submit(items, timeout_s, on_answers)
+
+    def count_queries(self, team: str, queries: int, usd: float | None) -> None:
+        """Add queries and their cost to a team's share of the bill."""
+        self._recorder.count_queries(team, queries, usd)
+
+    def hand_over(self, at_s: float, successor: ActivePlan | None = None) -> None:
+        """Stop auditing, and stop billing nodes at `at_s`, when the next plan takes them over."""
+        if self._core.audits is not None:
+            self._core.audits.close()
+        if self._core.sample_answers is not None:
+            self._core.sample_answers.close()
+        self._recorder.stop_billing_nodes(at_s)
+
+        if self._drift is not None:
+            self._drift.hand_over(None if successor is None else successor._drift)
+
+    async def retire(self) -> None:
+        """Answer the remaining queries, then close. Call `hand_over` first."""
+        while not self._core.is_idle:
+            await asyncio.sleep(DRAIN_POLL_INTERVAL_S)
+        await self.close()
+
+    async def close(self) -> None:
+        """Cancel the calls in flight, and finish the ledger."""
+        self.jobs.stop()
+        await self._core.close()
+        self._recorder.close()
+        if self._inputs is not None:
+            self._inputs.close(self._clock())
+        if self._drift is not None:
+            self._drift.close()
+        if self._watch is not None:
+            await self._watch.close()
+
+    # --- The other routers --------------------------------------------------------------------------------------------
+
+    async def _track_peers(self) -> None:
+        replicas: ReplicaNodes = {}
+        while True:
+            previous = replicas
+            with suppress(Exception):  # the controller may be restarting, which `ConnectionPool` logs
+                replicas = await asyncio.to_thread(self._cluster.running)
+
+            if replicas is not previous and ROUTER in replicas:
+                self._set_peers(replicas[ROUTER].keys() - {self._cluster.router_id})
+                self._note_nodes(replicas)
+
+            await asyncio.sleep(EVERY_S)
+
+    def _set_peers(self, peer_ids: Collection[str]) -> None:
+        """Split the replicas, the rent and the budget equally with the other routers."""
+        self._peer_ids = peer_ids
+        self._core.set_router_count(self.router_count)
+        self.totals.share_with(self.router_count)
+
+    def _note_nodes(self, replicas: ReplicaNodes) -> None:
+        """Bill all nodes in use, including those that only other routers call."""
+        self_hosted = {p.deployment for p in self.plan.all_placements if p.api is None}
+        for deployment in replicas.keys() & self_hosted:
+            for node in replicas[deployment].values():
+                self._recorder.note_node(deployment, node)
+
+        if self._settings.scaling is not None or self.plan.router.shares_node:
+            self._recorder.router_nodes.update(node for node in replicas[ROUTER].values() if node)
+
+    async def _exchange_totals_periodically(self) -> None:
+        assert self.totals.shared is not None
+        while True:
+            await asyncio.sleep(max(EVERY_S, EXCHANGE_INTERVAL_PER_PEER_S * len(self._peer_ids)))
+            await self.totals.exchange(self._peer_ids, self._cluster.fetch_totals)
+
+            if self._drift is not None:
+                self._drift.adopt_shared_debt()
+
+    # --- Records and alerts -------------------------------------------------------------------------------------------
+
+    async def _flush_periodically(self) -> None:
+        while True:
+            await asyncio.sleep(FLUSH_INTERVAL_S)
+            self._note_startup()
+            self._check_for_shift()
+            self._repeat_audit_settings()
+            self._recorder.flush()
+            if self._inputs is not None:
+                self._inputs.maintain(self._clock(), self.totals.service_audits.drift_since_s)
+            if self._sample_expiry is not None:
+                self._sample_expiry.maintain(self._clock())
 
     def _record(self, record: Record) -> None:
         self._recorder.record(record if self._startup.is_past else self._startup.mark(record))
@@ -318,151 +482,10 @@ class ActivePlan:
         self.totals.running.facts = facts
         self._recorder.store_facts(facts)
 
-    def start(self) -> None:
-        """Start the queues and the other background tasks, unless they are already running."""
-        if self._tasks:
-            return
-
-        # A call to an empty overflow deployment would wait for a node, so it gets none until its replicas are known.
-        for placement in self.plan.placements:
-            if placement.is_overflow and placement.deployment in self._autoscaled:
-                self._core.resize(placement.deployment, 0)
-
-        loops = [self._core.run(), self._flush_periodically()]
-        if self._core.sample_answers is not None and self._core.sample_answers.is_free:
-            loops.append(self._core.sample_answers.run())
-        if self._autoscaled:
-            loops.append(follow(self._autoscaled, self._core.resize, running=self._list_replicas))
-        if self._list_alive_nodes:
-            loops.append(drop_dead_nodes(self._recorder, self._list_alive_nodes))
-        if self._watch is not None:
-            loops.append(self._watch.run())
-        if self._drift is not None:
-            loops.append(self._drift.save_periodically())
-        if self._peers:
-            loops.append(self._track_peers(self._peers))
-            loops.append(self._exchange_totals_periodically(self._peers))
-
-        self._tasks = tuple(map(asyncio.ensure_future, loops))
-
-    @property
-    def is_alive(self) -> bool:
-        """Whether no background task has stopped."""
-        return not any(task.done() for task in self._tasks)
-
-    @property
-    def router_count(self) -> int:
-        """The number of running routers, including this one."""
-        return len(self._peer_ids) + 1
-
-    @property
-    def obtainable_replicas(self) -> Mapping[str, int]:
-        """The most replicas of each deployment for which the cluster cannot add a node."""
-        return {} if self._watch is None else self._watch.shortages.obtainable
-
-    @property
-    def started_s(self) -> float:
-        """The time from which the nodes are billed to this plan."""
-        return self._recorder.started_s
-
-    async def predict(self, items: Mapping[str, np.ndarray], timeout_s: float) -> list[Answer | Unanswered]:
-        """Answer items. See `RouterCore.predict`."""
-        self.start()
-        if self._inputs is not None:
-            self._inputs.offer(items, self._clock())
-        return await self._core.predict(items, timeout_s=timeout_s)
-
-    def submit(self, items: Mapping[str, np.ndarray], timeout_s: float, on_answers: AnswersCallback) -> None:
-        """Answer items through a callback. See `RouterCore.submit`."""
-        if not self._tasks:
-            self.start()
-        if self._inputs is not None:
-            self._inputs.offer(items, self._clock())
-        self._core.submit(items, timeout_s, on_answers)
-
-    def count_queries(self, team: str, queries: int, usd: float | None) -> None:
-        """Add queries and their cost to a team's share of the bill."""
-        self._recorder.count_queries(team, queries, usd)
-
-    def hand_over(self, at_s: float, successor: ActivePlan | None = None) -> None:
-        """Stop auditing, and stop billing nodes at `at_s`, when the next plan takes them over."""
-        if self._core.audits is not None:
-            self._core.audits.close()
-        if self._core.sample_answers is not None:
-            self._core.sample_answers.close()
-        self._recorder.stop_billing_nodes(at_s)
-
-        if self._drift is not None:
-            self._drift.hand_over(None if successor is None else successor._drift)
-
-    async def retire(self) -> None:
-        """Answer the remaining queries, then close. Call `hand_over` first."""
-        while not self._core.is_idle:
-            await asyncio.sleep(DRAIN_POLL_INTERVAL_S)
-        await self.close()
-
-    async def close(self) -> None:
-        """Cancel the calls in flight, and finish the ledger."""
-        for task in self._tasks:
-            task.cancel()
-        await self._core.close()
-        self._recorder.close()
-        if self._inputs is not None:
-            self._inputs.close(self._clock())
-        if self._drift is not None:
-            self._drift.close()
-        if self._watch is not None:
-            await self._watch.close()
-
-    async def _track_peers(self, peers: Peers) -> None:
-        replicas: ReplicaNodes = {}
-        while True:
-            previous = replicas
-            with suppress(Exception):  # the controller may be restarting, which `ConnectionPool` logs
-                replicas = await asyncio.to_thread(self._list_replicas)
-
-            if replicas is not previous and ROUTER in replicas:
-                self._set_peers(replicas[ROUTER].keys() - {peers.router_id})
-                self._note_nodes(replicas)
-
-            await asyncio.sleep(EVERY_S)
-
-    def _set_peers(self, peer_ids: Collection[str]) -> None:
-        """Split the replicas, the rent and the budget equally with the other routers."""
-        self._peer_ids = peer_ids
-        self._core.set_router_count(self.router_count)
-        self.totals.share_with(self.router_count)
-
-    def _note_nodes(self, replicas: ReplicaNodes) -> None:
-        """Bill all nodes in use, including those that only other routers call."""
-        self_hosted = {p.deployment for p in self.plan.all_placements if p.api is None}
-        for deployment in replicas.keys() & self_hosted:
-            for node in replicas[deployment].values():
-                self._recorder.note_node(deployment, node)
-
-        if self._autoscaled or self.plan.router.shares_node:
-            self._recorder.router_nodes.update(node for node in replicas[ROUTER].values() if node)
-
-    async def _exchange_totals_periodically(self, peers: Peers) -> None:
-        assert self.totals.shared is not None
-        while True:
-            await asyncio.sleep(max(EVERY_S, EXCHANGE_INTERVAL_PER_PEER_S * len(self._peer_ids)))
-            await self.totals.exchange(self._peer_ids, peers.fetch_totals)
-
-            if self._drift is not None:
-                self._drift.adopt_shared_debt()
-
-    async def _flush_periodically(self) -> None:
-        while True:
-            await asyncio.sleep(FLUSH_INTERVAL_S)
-            self._note_startup()
-            self._check_for_shift()
-            self._repeat_audit_settings()
-            self._recorder.flush()
-            if self._inputs is not None:
-                self._inputs.maintain(self._clock(), self.totals.service_audits.drift_since_s)
-            if self._sample_expiry is not None:
-                self._sample_expiry.maintain(self._clock())
+    def _is_starting(self) -> bool:
+        """Return whether a model has yet to load for the first time."""
+        starting = self._models.starting()
+        return bool(starting and self.readiness.loading(starting))
 
     def _repeat_audit_settings(self) -> None:
         settings = self.totals.running.audits.settings

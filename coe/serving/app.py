@@ -1,15 +1,22 @@
-"""The Ray Serve application of a plan: the router as ingress, one deployment per member and node type.
+"""The Ray Serve application of a plan: a router, and one deployment for each model and instance type.
 
-import_path: coe.serving.app:build        args: {plan: {...}, ledger_dir: ...}
+    router --+-- small@g4dn.xlarge     tier 1
+             +-- other@g4dn.xlarge     tier 1
+             +-- large@g6.xlarge       tier 2
+
+This module turns the plan's decisions into Serve's options. `coe.serving.router` and `coe.serving.member` have the code
+that the replicas run. A Serve config names `coe.serving.app:build` as its `import_path`, with `CascadeArgs` as `args`.
 """
 
 # No `from __future__ import annotations` here: Ray Serve looks at the type of the builder's argument, not at its name.
 
+from collections.abc import Sequence
+from dataclasses import dataclass
 from typing import Any
 
 from pydantic import BaseModel, ConfigDict
 from ray import serve
-from ray.serve import Application
+from ray.serve import Application, Deployment
 from ray.serve.config import BackpressureConfig
 
 from coe.cluster.keeper import keeper_of
@@ -26,21 +33,29 @@ from coe.serving.member import HostedReplica, MemberReplica
 from coe.serving.occupancy import connected_nodes
 from coe.serving.readiness import ReadinessRule
 from coe.serving.router import BoundRouter, Router
+from coe.serving.router_config import LiveConfig, RouterSettings, item_format
 from coe.serving.scaling_policy import ROUTER, member_options, router_options
+from coe.serving.serve_models import longest_slo_s
 from coe.types import Access, Audits, LedgerLimits, Offer, Placement, Plan, Scaling, Tracing
 from coe.types.clients import ClientSettings
 
 MEMBER_QUEUE = 8
-"""The least number of batches that may wait at one replica; the router sends two, and more across a link."""
+"""The fewest batches that a model's replica accepts at once. A router sends two, and more across a slow link."""
+
 RETRY_S = 2.0
-"""Seconds after which clients may ask again where Serve's proxy refuses them, since no router runs."""
+"""The `Retry-After` of Serve's proxy while no router runs."""
+
 GPU_HEALTH_S = 2.0
-"""Seconds between health checks of a replica on a GPU; Serve replaces it after three that fail."""
-SHUTDOWN_POLL_S = 0.2
+"""The time between health checks of a replica on a GPU. Serve replaces it after three failures."""
+
 SHUTDOWN_S = 10.0
-"""Seconds that a stopping replica has to finish its work; batches take far less."""
-_ROUTER_SETTINGS = {"ledger_dir", "ledger", "tracing", "access", "scaling", "readiness", "clients"}
-"""The arguments that a router reads only when it starts."""
+"""The time that a stopping replica has to finish its work. Batches take far less."""
+
+SHUTDOWN_POLL_S = 0.2
+"""The time between checks of whether it has finished."""
+
+HEAD_SHARE = 0.001
+"""The amount of the head node's resource that a replica requests in order to run there."""
 
 
 class CascadeArgs(BaseModel):
@@ -50,7 +65,7 @@ class CascadeArgs(BaseModel):
 
     plan: Plan
     code: dict[str, str] = {}
-    """Deployment -> URI of a package with the code and weights that it needs; for all others that of the application."""
+    """The URI of each deployment's package of code and weights. Those without one use the application's."""
     runtime_envs: dict[str, dict[str, Any]] = {}
     """The rest of each deployment's `runtime_env`; see `coe.deploy.package_reuse`."""
     ledger_dir: str | None = None
@@ -58,11 +73,11 @@ class CascadeArgs(BaseModel):
     ledger: LedgerLimits = LedgerLimits()
     """Limits for the size and age of its files."""
     tracing: Tracing | None = None
-    """The destination of OpenTelemetry's spans; None leaves it to environment variables, and without these there are no spans."""
+    """The destination of OpenTelemetry's spans; None leaves it to OpenTelemetry's environment variables."""
     access: Access = Access()
     """Clients, limits, and the access log."""
     scaling: Scaling | None = None
-    """Rules by which members' replicas follow the load; None keeps the plan's number."""
+    """The autoscaling settings; None keeps the planned replicas."""
     starts_at_plan: bool = False
     """Whether autoscaled models start with the planned replicas, to take over the load of another cluster."""
     max_routers: int = 1
@@ -76,9 +91,20 @@ class CascadeArgs(BaseModel):
     machines: tuple[Offer, ...] = ()
     """The project's instance types that the plan does not use, so that their nodes are not mistaken for the plan's."""
 
+    @property
+    def router_limit(self) -> int:
+        """The most routers that can run at once."""
+        return max(self.plan.router.replicas, self.max_routers)
+
+    @property
+    def router_settings(self) -> RouterSettings:
+        """The arguments that a router reads only at startup."""
+        shared = {name: value for name, value in self if name in RouterSettings.model_fields}
+        return RouterSettings(**shared, has_peers=self.router_limit > 1)
+
 
 def build(args: CascadeArgs) -> Application:
-    """The application for a plan: deployments, replicas, shares and node types; on the connected cluster, if there is one."""
+    """Build the application for a plan, on the nodes of the connected cluster if there is one."""
     return application_on(args, Matching(args.plan, connected_nodes(args.plan.name), args.machines))
 
 
@@ -101,114 +127,142 @@ def application_on(
         is_bound: Whether it is part of the user's application, which has its own ingress.
         prefix: The prefix of the deployments' names; see `coe.cluster.deployment_names`.
     """
-    plan = args.plan
-    routers = max(plan.router.replicas, args.max_routers)
-    common = {} if logging is None else {"logging_config": logging}
-
-    # On a developer's machine, the CPUs stay free for the user's deployments, which request one each by default.
-    overrides = {"num_cpus": 0} if is_bound and not isinstance(places, Matching) else {}
+    builder = _ApplicationBuilder(args, places, logging, build_id, is_bound, prefix)
 
     # Serve starts replicas in this order. With the largest shares first, none has to be preempted.
-    largest_first = sorted(deployed_placements(plan, args.scaling), key=lambda p: -p.reserved_share)
-    handles = {p.deployment: _member(args, p, places, common, build_id, overrides, prefix) for p in largest_first}
-    handles |= keeper_of(args.code.values(), on_head=args.scaling is not None, prefix=prefix)
-    deployment = serve.deployment(BoundRouter if is_bound else Router).options(
-        name=prefix + ROUTER,
-        **router_options(plan, args.scaling, routers, build_id),
-        max_ongoing_requests=ROUTER_QUEUE,
-        backpressure_config=BackpressureConfig(status_code=503, retry_after_s=RETRY_S),
-        graceful_shutdown_wait_loop_s=SHUTDOWN_POLL_S,
-        graceful_shutdown_timeout_s=SHUTDOWN_S,
-        ray_actor_options=places.router_options(routers, args.scaling) | _environment(args, ROUTER) | overrides,
-        max_replicas_per_node=plan.router.per_node if plan.router.shares_node and routers > 1 else None,
-        **common,
-        # Audits are sized for the plan, so they change with it, and without a restart.
-        user_config={
-            "plan": plan.model_dump(mode="json", exclude_none=True),
-            "audits": None if args.audits is None else args.audits.model_dump(mode="json"),
-            **({"is_bound": True} if is_bound else {}),
-        },
-    )
-    settings = args.model_dump(mode="json", include=_ROUTER_SETTINGS) | {"has_peers": routers > 1, "is_bound": is_bound}
-    return versioned(deployment, args.code.get(ROUTER), _questions(plan), settings).bind(
-        plan,
-        args.ledger_dir,
-        handles,
-        args.access,
-        args.scaling,
-        args.ledger,
-        args.tracing,
-        args.audits,
-        routers,
-        args.readiness,
-        args.clients,
-    )
+    placements = sorted(deployed_placements(args.plan, args.scaling), key=lambda p: -p.reserved_share)
+    models = {placement.deployment: builder.bind_model(placement) for placement in placements}
+    keeper = keeper_of(args.code.values(), on_head=args.scaling is not None, prefix=prefix)
+
+    return builder.bind_router(models | keeper)
 
 
-def _member(
-    args: CascadeArgs,
-    placement: Placement,
-    places: Places,
-    common: dict[str, Any],
-    build_id: str,
-    actor_overrides: dict[str, Any],
-    prefix: str,
-) -> Application:
-    """The deployment of one placement, with the constructor's arguments of its replicas."""
-    plan, name = args.plan, placement.deployment
-    offer, model = plan.device(placement), placement.api
-    kind: type
-    kind, options = (
-        (MemberReplica, replica_options(offer, placement.reserved_share))
-        if model is None
-        else (HostedReplica, hosted_options(offer))
-    )
-    if placement.calls_deployment:
-        kind = DeploymentReplica
-    options |= {"label_selector": places.selector(placement.node_type)}
-    if model is not None and args.scaling is not None and _is_router_on_head(args, places):
-        # On a worker it would keep the node from being released.
-        options = {"num_cpus": 0, "num_gpus": 0, "resources": {HEAD: 0.001}}
-    if stays_on_head(plan, placement, args.scaling) and places.includes_head(placement.node_type):
-        options["resources"] = {HEAD: 0.001}
-    if isinstance(places, Matching) and (memory := requested_bytes(placement, places, args.scaling)):
-        options["memory"] = memory
+@dataclass(frozen=True)
+class _ApplicationBuilder:
+    """Builds the deployments of one application. `application_on` describes the attributes."""
 
-    deployment = serve.deployment(kind).options(
-        name=prefix + name,
-        **member_options(plan, placement, args.scaling, build_id, starts_at_plan=args.starts_at_plan),
-        max_ongoing_requests=max(MEMBER_QUEUE, in_flight(placement, 1, plan.round_trip_s.get(name, 0.0))),
-        graceful_shutdown_wait_loop_s=SHUTDOWN_POLL_S,
-        graceful_shutdown_timeout_s=SHUTDOWN_S,
-        **({"health_check_period_s": GPU_HEALTH_S} if model is None and offer.accelerators_per_node else {}),
-        ray_actor_options=options | _environment(args, name) | actor_overrides,
-        max_replicas_per_node=max_replicas_per_node(plan, placement, args.scaling),
-        **common,
-    )
-    price = None if model is None else plan.api(model)
-    members = [plan.pool.member(member).model_dump(mode="json") for member in placement.members]
-    calls = None if price is None else [price.model_dump(mode="json"), placement.calls_at_once, placement.batch_size]
-    timeout_s = [max([plan.workload.latency_s, *plan.slow_tiers.values()])] if placement.calls_deployment else []
-    facts = (_questions(plan), plan.python_path, *members, calls, *timeout_s)
-    found = versioned(deployment, args.code.get(name), *facts)
-    if price is None:
-        return found.bind(plan.pool, placement, plan.python_path, offer)
-    return found.bind(plan.pool, placement, price, plan.python_path, *timeout_s)
+    args: CascadeArgs
+    places: Places
+    logging: dict[str, Any] | None
+    build_id: str
+    is_bound: bool
+    prefix: str
 
+    def bind_router(self, handles: dict[str, Application]) -> Application:
+        """Return the router, which gets a handle to each of the other deployments."""
+        args = self.args
+        plan = args.plan
+        config = LiveConfig(plan, args.audits)
+        settings = args.router_settings
 
-def _is_router_on_head(args: CascadeArgs, places: Places) -> bool:
-    routers = max(args.plan.router.replicas, args.max_routers)
-    return HEAD in places.router_options(routers, args.scaling).get("resources", {})
+        deployment = self._deployment(
+            BoundRouter if self.is_bound else Router,
+            ROUTER,
+            self._router_resources(),
+            restarts_on=[settings.model_dump(mode="json"), self.is_bound],
+            user_config=config.to_user_config(is_bound=self.is_bound),
+            max_ongoing_requests=ROUTER_QUEUE,
+            max_replicas_per_node=plan.router.per_node if plan.router.shares_node and settings.has_peers else None,
+            backpressure_config=BackpressureConfig(status_code=503, retry_after_s=RETRY_S),
+            **router_options(plan, args.scaling, args.router_limit, self.build_id),
+        )
+        return deployment.bind(config, settings, handles)
 
+    def bind_model(self, placement: Placement) -> Application:
+        """Return the deployment that runs a placement's models, or that calls a model which runs elsewhere."""
+        plan = self.args.plan
+        if placement.api is None:
+            deployment = self._model_deployment(MemberReplica, placement)
+            return deployment.bind(plan.pool, placement, plan.python_path, plan.device(placement))
 
-def _questions(plan: Plan) -> dict[str, Any]:
-    """The form of questions and answers, which all replicas share."""
-    return plan.pool.model_dump(mode="json", exclude={"members"})
+        price = plan.api(placement.api)
+        call_settings = [price.model_dump(mode="json"), placement.calls_at_once, placement.batch_size]
+        if placement.calls_deployment:
+            timeout_s = longest_slo_s(plan)
+            deployment = self._model_deployment(DeploymentReplica, placement, restarts_on=[call_settings, timeout_s])
+            return deployment.bind(plan.pool, placement, price, plan.python_path, timeout_s)
 
+        deployment = self._model_deployment(HostedReplica, placement, restarts_on=[call_settings])
+        return deployment.bind(plan.pool, placement, price, plan.python_path)
 
-def _environment(args: CascadeArgs, name: str) -> dict[str, Any]:
-    """The part of a deployment's actor options that brings its code."""
-    runtime_env = dict(args.runtime_envs.get(name, {}))
-    if name in args.code:
-        runtime_env["working_dir"] = args.code[name]
-    return {"runtime_env": runtime_env} if runtime_env else {}
+    def _model_deployment(self, replica: type, placement: Placement, restarts_on: Sequence[object] = ()) -> Deployment:
+        args = self.args
+        plan = args.plan
+        models = [plan.pool.member(name).model_dump(mode="json") for name in placement.members]
+        round_trip_s = plan.round_trip_s.get(placement.deployment, 0.0)
+
+        options = member_options(plan, placement, args.scaling, self.build_id, starts_at_plan=args.starts_at_plan)
+        if placement.api is None and plan.device(placement).accelerators_per_node:
+            options["health_check_period_s"] = GPU_HEALTH_S
+
+        return self._deployment(
+            replica,
+            placement.deployment,
+            self._model_resources(placement),
+            restarts_on=[plan.python_path, *models, *restarts_on],
+            max_ongoing_requests=max(MEMBER_QUEUE, in_flight(placement, 1, round_trip_s)),
+            max_replicas_per_node=max_replicas_per_node(plan, placement, args.scaling),
+            **options,
+        )
+
+    def _deployment(
+        self, replica: type, name: str, resources: dict[str, Any], restarts_on: Sequence[object], **options: Any
+    ) -> Deployment:
+        """Return a deployment with the options that all have in common.
+
+        Args:
+            replica: The class that its replicas run.
+            name: Its name, without the prefix.
+            resources: The actor options that decide where a replica runs.
+            restarts_on: What replicas read only at startup, besides their code and the plan's inputs and classes.
+            **options: Further options of `serve.deployment`.
+        """
+        if self.logging is not None:
+            options["logging_config"] = self.logging
+
+        deployment = serve.deployment(replica).options(
+            name=self.prefix + name,
+            ray_actor_options=self._actor_options(name, resources),
+            graceful_shutdown_wait_loop_s=SHUTDOWN_POLL_S,
+            graceful_shutdown_timeout_s=SHUTDOWN_S,
+            **options,
+        )
+        return versioned(deployment, self.args.code.get(name), item_format(self.args.plan), *restarts_on)
+
+    def _actor_options(self, name: str, resources: dict[str, Any]) -> dict[str, Any]:
+        options = dict(resources)
+
+        runtime_env = dict(self.args.runtime_envs.get(name, {}))
+        if name in self.args.code:
+            runtime_env["working_dir"] = self.args.code[name]
+        if runtime_env:
+            options["runtime_env"] = runtime_env
+
+        # On a developer's machine, the CPUs stay free for the user's deployments, which request one each by default.
+        if self.is_bound and not isinstance(self.places, Matching):
+            options["num_cpus"] = 0
+        return options
+
+    def _router_resources(self) -> dict[str, Any]:
+        return self.places.router_options(self.args.router_limit, self.args.scaling)
+
+    def _model_resources(self, placement: Placement) -> dict[str, Any]:
+        """Return the actor options that put a replica on its instance type, with its share of a device."""
+        plan = self.args.plan
+        scaling = self.args.scaling
+        offer = plan.device(placement)
+        on_instance_type = {"label_selector": self.places.selector(placement.node_type)}
+
+        if placement.api is None:
+            options = replica_options(offer, placement.reserved_share) | on_instance_type
+        elif scaling is not None and HEAD in self._router_resources().get("resources", {}):
+            # On a worker, the client of a hosted model would keep the node from being released.
+            options = {"num_cpus": 0, "num_gpus": 0, "resources": {HEAD: HEAD_SHARE}}
+        else:
+            options = hosted_options(offer) | on_instance_type
+
+        if stays_on_head(plan, placement, scaling) and self.places.includes_head(placement.node_type):
+            options["resources"] = {HEAD: HEAD_SHARE}
+        if isinstance(self.places, Matching) and (memory := requested_bytes(placement, self.places, scaling)):
+            options["memory"] = memory
+        return options

@@ -8,6 +8,8 @@ import time
 from dataclasses import replace
 from typing import Any
 
+import ray
+
 from coe.cluster.autoscaler import TIMEOUT_S, read_autoscaler
 from coe.cluster.deployment_names import prefix_of, with_prefix
 from coe.cluster.nodes import NODE_ID_LABEL, Node
@@ -84,6 +86,10 @@ class ClusterReader:
             is_shared=bool(applications or foreign),
             autoscaler=read_autoscaler(),
         )
+
+    def alive_nodes(self) -> set[str]:
+        """Return the IDs of the nodes that are up."""
+        return {node["NodeID"] for node in ray.nodes() if node["Alive"]}
 
     def load_checkpoint(self) -> Checkpoint | None:
         """Return the checkpoint that a router of this application stored last, if any."""

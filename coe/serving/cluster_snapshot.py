@@ -62,6 +62,9 @@ class Cluster(Protocol):
     def read_snapshot(self, *, with_departed: bool = False) -> ClusterSnapshot:
         """Return the cluster's current state."""
 
+    def alive_nodes(self) -> set[str]:
+        """Return the IDs of the nodes that are up."""
+
     def load_checkpoint(self) -> Checkpoint | None:
         """Return the stored checkpoint, if any."""
 

@@ -69,7 +69,9 @@ class ClusterWatch:
 
         from coe.serving.deployment_replica import count_deployment_replicas  # imports Ray
 
-        await asyncio.gather(self._follow_nodes(), count_deployment_replicas(self._plan, self._recorder))
+        async with asyncio.TaskGroup() as group:  # if one crashes, both end, so that a restart duplicates neither
+            group.create_task(self._follow_nodes())
+            group.create_task(count_deployment_replicas(self._plan, self._recorder))
 
     async def _follow_nodes(self) -> None:
         if self._scaling is None:  # nothing is urgent, and a starting router needs its CPU

@@ -103,9 +103,11 @@ class Replicas:
                 self._change = serve_controller().listen_for_change.remote(versions)
             return self._known
 
-    def forget(self) -> None:
-        """Have the next `running` ask Serve, which announces no new deployments."""
-        self._asked_s = -math.inf
+    def refresh(self) -> Mapping[str, Mapping[str, str]]:
+        """Return `running` without the cache, since Serve does not announce new deployments."""
+        with self._lock:
+            self._change = None
+        return self.running()
 
     def _has_changed(self) -> bool:
         if self._change is None:
@@ -138,11 +140,6 @@ class Replicas:
 
     def _id_of(self, deployment: str) -> DeploymentID:
         return DeploymentID(self._prefix + deployment, self._application)
-
-
-def alive_nodes() -> Collection[str]:
-    """Ids of the cluster's nodes that are up."""
-    return {node["NodeID"] for node in ray.nodes() if node["Alive"]}
 
 
 async def follow(

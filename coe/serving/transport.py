@@ -86,18 +86,29 @@ class ConnectionPool:
         self._poll_interval_s = every_s
         self._router_id = router
 
-        self._subsets = dict.fromkeys(deployments, ReplicaSubset(frozenset(), frozenset()))
-        self._connections: dict[str, dict[str, ReplicaConnection]] = {name: {} for name in deployments}
+        self._subsets: dict[str, ReplicaSubset] = {}
+        self._connections: dict[str, dict[str, ReplicaConnection]] = {}
         # A deployment's balancer is empty while Serve handles its calls.
-        self._balancers = {name: Balancer[ReplicaConnection]((), (), random.random) for name in deployments}
+        self._balancers: dict[str, Balancer[ReplicaConnection]] = {}
 
         # Replicas that respond through Serve but not on their own ports, perhaps because of a firewall.
-        self._unreachable: dict[str, set[str]] = {name: set() for name in deployments}
-        self._reconnect_schedules = {name: _ReconnectSchedule() for name in deployments}
+        self._unreachable: dict[str, set[str]] = {}
+        self._reconnect_schedules: dict[str, _ReconnectSchedule] = {}
         self._without_replicas: set[str] = set()
 
         self._retries: dict[asyncio.Future[MemberReply], None] = {}  # keeps them from being garbage-collected
         self.calls = {"direct": 0, "serve": 0}
+
+        self.add_deployments(deployments)
+
+    def add_deployments(self, deployments: Collection[str]) -> None:
+        """Call these deployments directly too, once the next poll has connected to them."""
+        for deployment in deployments:
+            if deployment not in self._connections:
+                self._connections[deployment] = {}
+                self._unreachable[deployment] = set()
+                self._reconnect_schedules[deployment] = _ReconnectSchedule()
+                self._set_subset(deployment, ReplicaSubset(frozenset(), frozenset()))
 
     def call(self, placement: Placement, batch: np.ndarray) -> Awaitable[MemberReply]:
         """Send a batch to one of the placement's replicas.
@@ -177,15 +188,19 @@ class ConnectionPool:
             except Exception as error:  # a restarting controller does not respond for a while; keep the connections
                 log.warning("cannot get the list of replicas from Ray Serve: %s", error)
             else:
-                self._without_replicas = {deployment for deployment, replicas in running.items() if not replicas}
-                routers = running.get(ROUTER, ())
-                updates = [
-                    self._update_connections(deployment, replica_subset(running[deployment], routers, self._router_id))
-                    for deployment in self._connections.keys() & running.keys()
-                ]
-                await asyncio.gather(*updates)
+                self.set_running(running)
+                await asyncio.gather(*map(self._connect_missing, self._connections.keys() & running.keys()))
 
             await asyncio.sleep(self._poll_interval_s)
+
+    def set_running(self, running: Mapping[str, Collection[str]]) -> None:
+        """Adopt a list of replicas, and disconnect from those that have stopped or belong to other routers."""
+        self._without_replicas = {deployment for deployment, replicas in running.items() if not replicas}
+
+        for deployment in self._connections.keys() & running.keys():
+            subset = replica_subset(running[deployment], running.get(ROUTER, ()), self._router_id)
+            if subset != self._subsets[deployment]:
+                self._set_subset(deployment, subset)
 
     def has_replica(self, deployment: str) -> bool:
         """Return whether a deployment has a running replica. Until Serve has listed them, it is assumed to have one."""
@@ -203,11 +218,7 @@ class ConnectionPool:
                 connection.close()
             self._rebuild_balancer(deployment)
 
-    async def _update_connections(self, deployment: str, subset: ReplicaSubset) -> None:
-        """Disconnect from replicas that have stopped or belong to other routers, and connect to new ones."""
-        if subset != self._subsets[deployment]:
-            self._set_subset(deployment, subset)
-
+    async def _connect_missing(self, deployment: str) -> None:
         missing = self.missing_replicas(deployment)
         is_due = self._reconnect_schedules[deployment].claim_attempt(missing, asyncio.get_running_loop().time())
         if not is_due or not missing:

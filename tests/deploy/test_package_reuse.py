@@ -79,5 +79,5 @@ def test_the_readiness_rule_reaches_the_router_and_restarts_no_model():
     after = built(serve_config(PLAN, ledger_dir=None, readiness="all_tiers"))
 
     [router] = [deployment for deployment in after.deployments if deployment.name == "router"]
-    assert "all_tiers" in router.init_args
+    assert router.init_args[1].readiness == "all_tiers"
     assert restarted(before, after) == {"router"}

@@ -129,8 +129,8 @@ def test_the_example_is_built_deployed_and_reported(tmp_path):
 
 
 def test_a_router_does_not_start_beside_deployments_with_its_names(monkeypatch):
-    from coe.serving import router
+    from coe.serving import serve_cluster
 
-    monkeypatch.setattr(router.serve, "get_replica_context", lambda: SimpleNamespace(deployment="router_1"))
+    monkeypatch.setattr(serve_cluster.serve, "get_replica_context", lambda: SimpleNamespace(deployment="router_1"))
     with pytest.raises(coe.InvalidInput, match="bind each project once"):
-        router._check_deployment_names({})
+        serve_cluster.check_deployment_names({})

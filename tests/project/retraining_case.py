@@ -19,6 +19,8 @@ from coe.members.base import make_runner
 from coe.router.audits import AuditSampler
 from coe.router.queries import MemberReply
 from coe.serving.active_plan import ActivePlan
+from coe.serving.router_config import RouterSettings
+from coe.serving.surroundings import ModelAccess
 from coe.simulator.virtual_clock import VirtualLoop
 
 LOAD_PER_S = 50
@@ -106,10 +108,8 @@ class Service:
         sampler = audits and AuditSampler(audits, self.plan, np.random.default_rng(seed), self.now_s())
         self.router = ActivePlan(
             self.plan,
-            str(folder / ".coe/ledger"),
-            self._call,
-            "router",
-            limits=project.file.service.ledger,
+            ModelAccess(self._call),
+            RouterSettings(ledger_dir=str(folder / ".coe/ledger"), ledger=project.file.service.ledger),
             sampler=sampler,
             clock=self.now_s,
             sample_seed=seed,

@@ -25,7 +25,6 @@ from coe.project.classifiers.live.label_file import read_labels
 from coe.project.classifiers.live.sample_table import write_sample
 from coe.project.classifiers.serve.check_samples import _covering_rows
 from coe.report.sums.audits import audited_by_hour
-from coe.router.demand import DemandMeter
 from coe.types import Scaling
 from tests.gateway.gateway_case import wait_until
 from tests.journeys.commands import attempt, run
@@ -75,14 +74,13 @@ def test_tighten_counts_degraded_answers_in_the_bound_and_as_demand(tmp_path: Pa
     project = write_project(tmp_path, scores(4000), DIFFERS, settings)
     assert "Beyond that, answers are degraded" in project.check().monitoring
 
-    demand = DemandMeter(project.plan(), Scaling())
-    service = VirtualService(project, demand=demand, speedup=2)
+    service = VirtualService(project, scaling=Scaling(), speedup=2)
 
     # The overloaded last tier delays the audits, so the time until many answers are degraded varies widely.
     for seed in range(10):
         served = service.send(scores(2000, noise=1.5, seed=seed))
         audits = service.router.totals.view().audits
-        work_s = demand.take_work(service.now_s())
+        work_s = service.router.demand.take_work(service.now_s())
         if audits.degraded > 0.1:
             break
     service.stop()

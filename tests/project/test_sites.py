@@ -21,6 +21,8 @@ from coe.project.quantities import bits_per_second
 from coe.report.summarise import summarise
 from coe.router.queries import MemberReply
 from coe.serving.active_plan import ActivePlan
+from coe.serving.router_config import RouterSettings
+from coe.serving.surroundings import ModelAccess
 from coe.simulator.virtual_clock import run_virtually
 from deployments.edge import train
 
@@ -169,7 +171,9 @@ class TestPlans:
 
         async def serve():
             loop = asyncio.get_running_loop()
-            active = ActivePlan(plan, str(tmp_path), call, "router", clock=lambda: started_s + loop.time())
+            active = ActivePlan(
+                plan, ModelAccess(call), RouterSettings(ledger_dir=str(tmp_path)), clock=lambda: started_s + loop.time()
+            )
             answers = [await active.predict({f"q{row}": np.array([row])}, 10.0) for row in range(400)]
             await active.close()
             return sum(answer.tier for (answer,) in answers)

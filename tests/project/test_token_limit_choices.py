@@ -26,6 +26,7 @@ from coe.router.balancing import ROUTER
 from coe.router.queries import MemberReply
 from coe.serving.active_plan import ActivePlan
 from coe.serving.http.text_counts import LONG_TEXTS
+from coe.serving.surroundings import ModelAccess
 from coe.types import Member, Pool
 from tests.text_case import save_bert, sentences
 
@@ -225,7 +226,7 @@ def test_a_text_beyond_the_certified_length_goes_to_the_last_tier(folder: Path, 
         return MemberReply(np.array([[0.99, 0.01]] * len(batch), dtype=np.float32), 0.001, node="node")
 
     async def serve():
-        router = ActivePlan(check.plan, None, call, "router")
+        router = ActivePlan(check.plan, ModelAccess(call))
         answers = await router.predict({str(size): np.array(["a" * size]) for size in (length, length + 1, 1)}, 30)
         await router.close()
         return answers

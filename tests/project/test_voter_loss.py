@@ -19,6 +19,8 @@ from coe.router.scaling import replica_bounds
 from coe.serving.active_plan import ActivePlan
 from coe.serving.http.predict_api import answer_body
 from coe.serving.http.request_codecs import answer_lines
+from coe.serving.router_config import RouterSettings
+from coe.serving.surroundings import ModelAccess
 from coe.simulator.virtual_clock import run_virtually
 from coe.types import Scaling
 from coe.types.records import Answer
@@ -140,7 +142,9 @@ def test_replies_ledger_alert_and_report_name_the_absent_voter(project, tmp_path
 
     async def serve():
         loop = asyncio.get_running_loop()
-        active = ActivePlan(plan, str(tmp_path), call, "router", clock=lambda: started_s + loop.time())
+        active = ActivePlan(
+            plan, ModelAccess(call), RouterSettings(ledger_dir=str(tmp_path)), clock=lambda: started_s + loop.time()
+        )
         replies = [await active.predict({f"q{row}": np.array([row])}, 10.0) for row in range(50)]
         alerts = active.totals.view().alerts
         await active.close()

@@ -15,12 +15,15 @@ from coe.report.pricing.cloud_lines import cloud_lines
 from coe.report.summarise import gather, summarise
 from coe.report.sums.running_totals import RunningTotals
 from coe.router.queries import MemberReply
-from coe.serving.active_plan import ActivePlan, Peers
+from coe.serving.active_plan import ActivePlan
+from coe.serving.router_config import RouterSettings
+from coe.serving.surroundings import ModelAccess
 from coe.simulator.virtual_clock import run_virtually
 from coe.types.records import NodeSpan
 from tests import factories
 from tests import report_case as case
 from tests.report.records_case import CPU, GPU, HOUR_S, record_hour, shared_plan
+from tests.serving.active_plan_case import FakeCluster
 
 T4_PART = factories.offer("box-t4", "T4", 0.30, part_of="box", market="owned")
 L4_PART = factories.offer("box-l4", "L4", 0.50, part_of="box", market="owned")
@@ -91,13 +94,10 @@ def test_router_bills_its_node_and_those_of_its_peers(replica_node, has_peer, bi
     async def serve_one_query():
         active = ActivePlan(
             shared_plan(GPU),
-            None,
-            call,
-            "router",
+            ModelAccess(call),
+            RouterSettings(has_peers=has_peer),
+            FakeCluster("first", lambda: {"router": {"first": "a", "second": "c"}}, silent_peer, node_id="a"),
             clock=asyncio.get_running_loop().time,
-            running=lambda: {"router": {"first": "a", "second": "c"}},
-            peers=Peers("first", silent_peer) if has_peer else None,
-            node="a",
         )
         await active.predict({"item": np.zeros(1)}, 20.0)
         while has_peer and active.totals.running.routers == 1:

@@ -18,6 +18,8 @@ from coe.report.views.text import render_text
 from coe.router.audits import AuditSampler
 from coe.router.queries import MemberReply, Overloaded
 from coe.serving.active_plan import ActivePlan
+from coe.serving.router_config import RouterSettings
+from coe.serving.surroundings import ClusterView, ModelAccess
 from coe.serving.transport import MemberError
 from coe.simulator.virtual_clock import run_virtually
 from coe.types import Audits, Placement, Plan
@@ -37,7 +39,14 @@ def served(audits: Audits | None, ledger: Path, queries: int = 160) -> ActivePla
             return loop.time() + 1e-7 * next(readings)
 
         sampler = None if audits is None else AuditSampler(audits, plan, np.random.default_rng(0), clock())
-        service = ActivePlan(plan, str(ledger), member, "replica-1", sampler=sampler, clock=clock)
+        service = ActivePlan(
+            plan,
+            ModelAccess(member),
+            RouterSettings(ledger_dir=str(ledger)),
+            ClusterView("replica-1"),
+            sampler=sampler,
+            clock=clock,
+        )
         await asyncio.sleep(0.01)  # the budget of audits begins at zero
         for start in range(0, queries, 4):
             await service.predict({f"q{n}": np.array([float(n)]) for n in range(start, start + 4)}, 20.0)
@@ -114,7 +123,9 @@ def test_each_plan_answers_and_bills_its_queries_after_a_live_change(tmp_path: P
 
         def fresh(plan: Plan) -> ActivePlan:
             sampler = AuditSampler(AUDITS, plan, np.random.default_rng(0), clock())
-            return ActivePlan(plan, str(tmp_path), slowly, "router", sampler=sampler, clock=clock)
+            return ActivePlan(
+                plan, ModelAccess(slowly), RouterSettings(ledger_dir=str(tmp_path)), sampler=sampler, clock=clock
+            )
 
         active = fresh(plans[0])
         retiring = None
@@ -153,7 +164,13 @@ def test_rejected_queries_violate_the_availability_slo(tmp_path: Path) -> None:
     """Ten queries are more than the plan answers in time, so the next ten are refused."""
 
     async def run() -> ActivePlan:
-        service = ActivePlan(case.plan(), str(tmp_path), member, "replica-1", clock=asyncio.get_running_loop().time)
+        service = ActivePlan(
+            case.plan(),
+            ModelAccess(member),
+            RouterSettings(ledger_dir=str(tmp_path)),
+            ClusterView("replica-1"),
+            clock=asyncio.get_running_loop().time,
+        )
         first = asyncio.ensure_future(service.predict({f"q{n}": np.array([float(n)]) for n in range(10)}, 20.0))
         await asyncio.sleep(0)
         with pytest.raises(Overloaded):
@@ -181,7 +198,12 @@ def test_model_exception_is_shown_if_its_calls_fail() -> None:
         return await member(where, batch)
 
     async def run() -> tuple[str, str]:
-        service = ActivePlan(quick(case.plan()), None, breaks, "replica-1", clock=asyncio.get_running_loop().time)
+        service = ActivePlan(
+            quick(case.plan()),
+            ModelAccess(breaks),
+            cluster=ClusterView("replica-1"),
+            clock=asyncio.get_running_loop().time,
+        )
         await service.predict({"q": np.array([0.0])}, 20.0)
         alarms = service.totals.view().alarms
         await asyncio.sleep(HOUR_S + 60)

@@ -16,6 +16,8 @@ from coe.report.views.text import render_text
 from coe.router.queries import MemberReply
 from coe.serving.active_plan import ActivePlan
 from coe.serving.recorder import Recorder, drop_dead_nodes
+from coe.serving.router_config import RouterSettings
+from coe.serving.surroundings import ModelAccess
 from coe.simulator.virtual_clock import run_virtually
 from coe.types import Placement, Plan
 from coe.types.records import NodeSpan, Record
@@ -84,7 +86,7 @@ def test_wall_clock_jump_affects_neither_bills_nor_queries(step_s: float) -> Non
         clock = steady(lambda: case.EPOCH_S + loop.time() + set_by[0], loop.time)
         plan = case.plan()
         work = plan.workload.model_copy(update={"batch_wait_s": 0.05})
-        service = ActivePlan(plan.model_copy(update={"workload": work}), None, member, "router", clock=clock)
+        service = ActivePlan(plan.model_copy(update={"workload": work}), ModelAccess(member), clock=clock)
         meter = Recorder(plan, None, clock, records.append)
         first = asyncio.ensure_future(service.predict({"first": np.zeros(1)}, 20.0))
         await asyncio.sleep(0.01)
@@ -125,7 +127,7 @@ def test_interrupted_hosted_calls_count_as_neither_free_nor_saved(tmp_path: Path
 
     async def closed_early() -> ActivePlan:
         clock = steady(lambda: case.EPOCH_S, asyncio.get_running_loop().time)
-        service = ActivePlan(hosted_plan(), str(tmp_path), member, "router", clock=clock)
+        service = ActivePlan(hosted_plan(), ModelAccess(member), RouterSettings(ledger_dir=str(tmp_path)), clock=clock)
         await service.predict({"answered": np.zeros(1)}, 20.0)
         waiting = [asyncio.ensure_future(service.predict({name: np.ones(1)}, 20.0)) for name in ("cut", "off")]
         await asyncio.sleep(0.1)

@@ -22,6 +22,8 @@ from coe.router.queries import Answers, Overloaded, QueryCost
 from coe.serving.active_plan import ActivePlan
 from coe.serving.http.protocol import answer_headers
 from coe.serving.http.request_codecs import answer_lines
+from coe.serving.router_config import RouterSettings
+from coe.serving.surroundings import ModelAccess
 from coe.storage import files
 from coe.types import Access, BearerTokens
 from coe.types.records import Answer
@@ -149,7 +151,9 @@ def test_long_bodies_that_arrive_at_once_are_all_read() -> None:
 
 def test_queries_on_both_paths_are_counted_for_their_token(tmp_path: Path, monkeypatch: pytest.MonkeyPatch) -> None:
     files.write(tmp_path / "tokens.yaml", BearerTokens(tokens=(token_entry("shop", "right"),)))
-    active = ActivePlan(planned(), str(tmp_path / "ledger"), FakeRouter(planned()).call, "router")
+    active = ActivePlan(
+        planned(), ModelAccess(FakeRouter(planned()).call), RouterSettings(ledger_dir=str(tmp_path / "ledger"))
+    )
     monkeypatch.setattr("coe.serving.http.web.AccessPolicy", partial(AccessPolicy, count=active.count_queries))
     with served(Access(tokens=str(tmp_path / "tokens.yaml"))) as service, connected(service) as (client, back):
         for token, extra, status in (("wrong", "", 401), ("right", "", 200), ("right", NOT_PLAIN, 200)):

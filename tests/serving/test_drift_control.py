@@ -17,6 +17,8 @@ from coe.router.audits import AuditSampler, usd_per_audit
 from coe.router.queries import MemberReply
 from coe.serving.active_plan import ActivePlan
 from coe.serving.drift_state import SAVE_INTERVAL_S, FolderStore
+from coe.serving.router_config import RouterSettings
+from coe.serving.surroundings import ClusterView, ModelAccess
 from coe.simulator.virtual_clock import run_virtually
 from coe.types import Audits, Member, Placement, Plan
 from coe.types.records import Answer
@@ -60,7 +62,14 @@ class Service:
         clock = asyncio.get_running_loop().time
         sampler = AuditSampler(audits, plan, np.random.default_rng(0), clock())
         folder = None if ledger is None else str(ledger)
-        self.active = ActivePlan(plan, folder, self._call, "router", sampler=sampler, clock=clock, drift_store=store)
+        self.active = ActivePlan(
+            plan,
+            ModelAccess(self._call),
+            RouterSettings(ledger_dir=folder),
+            ClusterView(drift_store=store),
+            sampler=sampler,
+            clock=clock,
+        )
 
     async def _call(self, placement: Placement, batch: np.ndarray) -> MemberReply:
         busy_s = len(batch) * placement.expected_busy_s

@@ -24,6 +24,8 @@ from coe.serving.http.direct import DirectProtocol
 from coe.serving.http.protocol import Service
 from coe.serving.http.web import application
 from coe.serving.replica_server import ReplicaServer
+from coe.serving.router_config import RouterSettings
+from coe.serving.surroundings import ModelAccess
 from coe.serving.transport import Address, ConnectionPool
 from coe.types import Access, Placement
 from tests.serving.web_case import FakeRouter, item, planned
@@ -62,7 +64,7 @@ def followed(folder: Path) -> list[tuple[str, str]]:
             return [await servers[deployment].address(HERE)]
 
         pool = ConnectionPool(list(servers), lambda: {d: ["replica"] for d in servers}, addresses, members.call)
-        active = ActivePlan(plan, str(folder), pool.call, "router")
+        active = ActivePlan(plan, ModelAccess(pool.call), RouterSettings(ledger_dir=str(folder)))
         api = application(
             Service(plan, Access(), active.predict, lambda: True, list, active.totals), submit=active.submit
         )

@@ -11,6 +11,7 @@ import pytest
 from coe.router.queries import MemberReply, Unanswered
 from coe.serving.active_plan import ActivePlan
 from coe.serving.readiness import FAILURES, MEMORY_S, Readiness, Starting
+from coe.serving.surroundings import ModelAccess
 from coe.serving.transport import NoReplica
 from coe.simulator.virtual_clock import run_virtually
 from coe.types import Placement
@@ -150,8 +151,12 @@ def test_a_guess_is_withheld_only_until_every_model_has_loaded() -> None:
         answers = batch[:, 0] * plan.cascade.members.index(where.member)
         return MemberReply(np.eye(3, dtype=np.float32)[answers], 0.0001)
 
+    class LoadingModels(ModelAccess):
+        def starting(self) -> set[str]:
+            return starting
+
     async def run() -> None:
-        active = ActivePlan(plan, None, call, "router", is_starting=lambda: bool(active.readiness.loading(starting)))
+        active = ActivePlan(plan, LoadingModels(call))
         answers = await active.predict(items, 20.0)
         assert [isinstance(answer, Unanswered) for answer in answers] == [False, True]
         assert answers.retry_after_s

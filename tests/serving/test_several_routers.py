@@ -18,15 +18,17 @@ from coe.ledger import read_ledger
 from coe.report.summarise import summarise
 from coe.router.audits import AuditSampler
 from coe.router.balancing import ROUTER
-from coe.serving.active_plan import ActivePlan, Peers
+from coe.serving.active_plan import ActivePlan
 from coe.serving.live_totals import Told
+from coe.serving.router_config import RouterSettings
 from coe.serving.shared_totals import TotalsRequest
+from coe.serving.surroundings import ModelAccess
 from coe.simulator.virtual_clock import run_virtually
-from coe.types import Audits, Plan, RouterPlacement
+from coe.types import Audits, Plan, RouterPlacement, Scaling
 from coe.types.plan_parts import PlanCosts
 from coe.types.records import Answer
 from tests import report_case as case
-from tests.serving.active_plan_case import AUDITS, member, quick
+from tests.serving.active_plan_case import AUDITS, FakeCluster, member, quick
 from tests.serving.conftest import Deployed, ServePorts
 from tests.serving.service_case import config_with_two_routers, plan_with_idle_router, wait_until
 
@@ -47,14 +49,11 @@ class Routers:
         clock = asyncio.get_running_loop().time
         self.up[name] = ActivePlan(
             self._plan,
-            str(self._ledger),
-            member,
-            name,
-            followed=[p.deployment for p in PLAN.placements],
+            ModelAccess(member),
+            RouterSettings(ledger_dir=str(self._ledger), scaling=Scaling(), has_peers=True),
+            FakeCluster(name, lambda: {ROUTER: {router: f"node of {router}" for router in self.up}}, self._ask),
             sampler=self._audits and AuditSampler(self._audits, self._plan, np.random.default_rng(0), clock()),
             clock=clock,
-            running=lambda: {ROUTER: {router: f"node of {router}" for router in self.up}},
-            peers=Peers(name, self._ask),
         )
         self.up[name].start()
         await asyncio.sleep(0.3)
@@ -90,7 +89,7 @@ def with_routers(
         routers = Routers(ledger, audits, plan)
         await story(routers)
         for router in routers.up.values():
-            assert router.is_alive
+            assert not router.jobs.failures()
             await router.close()
 
     with pytest.MonkeyPatch.context() as patch:

@@ -16,12 +16,14 @@ from coe.report.summarise import summarise
 from coe.report.views.text import render_text
 from coe.router.balancing import ROUTER
 from coe.router.queries import MemberReply
-from coe.serving.active_plan import ActivePlan, Peers
+from coe.serving.active_plan import ActivePlan
+from coe.serving.router_config import RouterSettings
+from coe.serving.surroundings import ModelAccess
 from coe.simulator.virtual_clock import run_virtually
 from coe.types import Cascade, IntArray, Placement, Plan, Tier
 from coe.types.outages import VoterOutage
 from tests import factories, report_case
-from tests.serving.active_plan_case import quick
+from tests.serving.active_plan_case import FakeCluster, quick
 
 pytestmark = pytest.mark.slow
 
@@ -55,12 +57,10 @@ class Service:
         self.routers = [
             ActivePlan(
                 plan,
-                None if ledger is None else str(ledger),
-                self._call,
-                name,
+                ModelAccess(self._call),
+                RouterSettings(ledger_dir=None if ledger is None else str(ledger), has_peers=routers > 1),
+                FakeCluster(name, lambda: {ROUTER: dict.fromkeys(names, "")}, self._fetch_totals),
                 clock=asyncio.get_running_loop().time,
-                peers=Peers(name, self._fetch_totals) if routers > 1 else None,
-                running=lambda: {ROUTER: dict.fromkeys(names, "")},
             )
             for name in names
         ]

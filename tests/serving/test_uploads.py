@@ -22,6 +22,7 @@ from coe.serving.http import image_items
 from coe.serving.http.large_bodies import LARGE_BYTES
 from coe.serving.http.protocol import TooLarge
 from coe.serving.http.uploads import form_files
+from coe.serving.surroundings import ModelAccess
 from coe.simulator.virtual_clock import run_virtually
 from coe.types import Access
 from coe.web.cross_origin import web_page_rejection
@@ -215,7 +216,7 @@ def test_a_router_admits_a_parsed_file_by_its_decoding_time(kind: str, preproces
     items["a"][0].fast_decoding_s *= 70_000
 
     async def is_admitted() -> bool:
-        active = ActivePlan(plan, None, FakeRouter(plan).call, "router", clock=asyncio.get_running_loop().time)
+        active = ActivePlan(plan, ModelAccess(FakeRouter(plan).call), clock=asyncio.get_running_loop().time)
         try:
             await active.predict(items, 10.0)
         except TooMuchWork:

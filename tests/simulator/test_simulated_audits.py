@@ -20,6 +20,8 @@ from coe.report.summarise import summarise
 from coe.router.audits import AuditSampler, usd_per_audit
 from coe.router.queries import MemberReply, Overloaded
 from coe.serving.active_plan import ActivePlan
+from coe.serving.router_config import RouterSettings
+from coe.serving.surroundings import ModelAccess
 from coe.simulator.arrivals import poisson, stream
 from coe.simulator.auditing import SimulatedAudits
 from coe.simulator.members import replies_of
@@ -234,7 +236,9 @@ def in_service(
             return MemberReply(probs[placement.member][batch[:, 0]], busy_s)
 
         sampler = AuditSampler(audits, plan, stream(0, "audits of router 0"), loop.time())
-        service = ActivePlan(plan, str(folder), call, "router", clock=loop.time, sampler=sampler)
+        service = ActivePlan(
+            plan, ModelAccess(call), RouterSettings(ledger_dir=str(folder)), clock=loop.time, sampler=sampler
+        )
 
         async def ask(number: int) -> None:
             with contextlib.suppress(Overloaded):
