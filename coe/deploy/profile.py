@@ -50,7 +50,7 @@ from coe.profiling.measure import MIN_RUNS, forget_caches, measure
 from coe.profiling.quote import refuse_unlisted
 from coe.profiling.timing_sample import representative
 from coe.router.queries import MemberReply
-from coe.serving.member import device_of, loaded_on
+from coe.serving.model_loading import device_of, loaded_on
 from coe.serving.replica_server import ReplicaServer
 from coe.serving.transport import Address, ReplicaConnection
 from coe.types import BatchTiming, Member, Offer, Pool, Prices, Profile, Profiles

@@ -31,7 +31,7 @@ class _Scorer:
         return str(ray.get_runtime_context().get_node_id())
 
     def load(self, call: ModelCall, offer: Offer) -> None:
-        from coe.serving.member import device_of, loaded_on
+        from coe.serving.model_loading import device_of, loaded_on
 
         self._call = call
         self._runner = loaded_on(device_of(offer, 1.0), call.member, call.pool, Path("."))

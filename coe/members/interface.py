@@ -12,6 +12,7 @@ from typing import Any
 from numpy.typing import NDArray
 
 from coe.cost.gpu_time import Work
+from coe.errors import Unavailable
 from coe.members.preprocessing import Step
 from coe.types import IntArray, Member, Probabilities, Tokens
 from coe.types.variants import Variant
@@ -19,6 +20,10 @@ from coe.types.variants import Variant
 Batch = NDArray[Any]
 ANY_TEXT = "\0text"
 """In `Runner.trained_columns`: the table's column of texts, whatever its name."""
+
+
+class ServerLost(Unavailable):
+    """A runner's server has failed, and answers nothing until another one has started."""
 
 
 @dataclass(frozen=True)

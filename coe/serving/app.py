@@ -159,7 +159,7 @@ class _ApplicationBuilder:
             BoundRouter if self.is_bound else Router,
             ROUTER,
             self._router_resources(),
-            restarts_on=[settings.model_dump(mode="json"), self.is_bound],
+            restarts_on=[item_format(plan), settings.model_dump(mode="json"), self.is_bound],
             user_config=config.to_user_config(is_bound=self.is_bound),
             max_ongoing_requests=ROUTER_QUEUE,
             max_replicas_per_node=plan.router.per_node if plan.router.shares_node and settings.has_peers else None,
@@ -199,7 +199,7 @@ class _ApplicationBuilder:
             replica,
             placement.deployment,
             self._model_resources(placement),
-            restarts_on=[plan.python_path, *models, *restarts_on],
+            restarts_on=[item_format(plan, with_examples=False), plan.python_path, *models, *restarts_on],
             max_ongoing_requests=max(MEMBER_QUEUE, in_flight(placement, 1, round_trip_s)),
             max_replicas_per_node=max_replicas_per_node(plan, placement, args.scaling),
             **options,
@@ -214,7 +214,7 @@ class _ApplicationBuilder:
             replica: The class that its replicas run.
             name: Its name, without the prefix.
             resources: The actor options that decide where a replica runs.
-            restarts_on: What replicas read only at startup, besides their code and the plan's inputs and classes.
+            restarts_on: What replicas read only at startup, besides their code.
             **options: Further options of `serve.deployment`.
         """
         if self.logging is not None:
@@ -227,7 +227,7 @@ class _ApplicationBuilder:
             graceful_shutdown_timeout_s=SHUTDOWN_S,
             **options,
         )
-        return versioned(deployment, self.args.code.get(name), item_format(self.args.plan), *restarts_on)
+        return versioned(deployment, self.args.code.get(name), *restarts_on)
 
     def _actor_options(self, name: str, resources: dict[str, Any]) -> dict[str, Any]:
         options = dict(resources)

@@ -20,11 +20,17 @@ from typing import Any, NamedTuple
 import numpy as np
 
 from coe.data.images import BadPicture
-from coe.members.base import Batch, BatchReply
+from coe.members.base import Batch, BatchReply, Checked
 from coe.members.preprocessing import PreprocessingPool, Step, apply_chains, apply_chains_to_batch, takes_batches
 from coe.router.queries import DeviceLost, MemberReply
+from coe.serving.batch_executor import BatchExecutor
+from coe.types import Placement, Pool
 
 log = logging.getLogger("coe.member")
+
+HUNG_S = 10.0
+HUNG_BATCHES = 10
+"""A shared replica goes on without a model whose call has lasted that many seconds, and that many full batches."""
 
 _MAX_ERROR_CHARS = 500
 
@@ -120,6 +126,32 @@ class Pipeline:
             model_errors=errors,
             truncated=sorted(truncated),
         )
+
+
+def build_pipeline(
+    load: Callable[[str], Checked], pool: Pool, placement: Placement, executor: BatchExecutor
+) -> Pipeline:
+    """Load a placement's models into a pipeline.
+
+    Args:
+        load: Returns the loaded runner of a model.
+        pool: The plan's pool.
+        placement: The replica's placement.
+        executor: Runs and times the batches.
+    """
+    hung_after_s = max(HUNG_S, HUNG_BATCHES * placement.full_s) if placement.shared else math.inf
+    workers = [
+        ModelWorker(name, partial(_load_model, load, name, executor), hung_after_s) for name in placement.members
+    ]
+
+    threads = executor.device.threads if executor.device.gpu else 0
+    return Pipeline(workers, len(pool.classes), executor.timed, threads)
+
+
+def _load_model(load: Callable[[str], Checked], name: str, executor: BatchExecutor) -> LoadedModel:
+    runner = load(name)
+    steps = runner.preprocessing()
+    return LoadedModel(steps, partial(executor.predict, runner, is_preprocessed=bool(steps)))
 
 
 def _preprocessor(chains: Sequence[Sequence[Step]], threads: int) -> Callable[[Batch], Iterable[Sequence[Any]]]:

@@ -65,9 +65,16 @@ class LiveConfig:
         return self.plan.fingerprint() == other.plan.fingerprint() and self.audits == other.audits
 
 
-def item_format(plan: Plan) -> dict[str, Any]:
-    """Return a plan's inputs and classes, which routers and models read only at startup."""
-    return plan.pool.model_dump(mode="json", exclude={"members"})
+def item_format(plan: Plan, *, with_examples: bool = True) -> dict[str, Any]:
+    """Return a plan's inputs and classes, which routers and models read only at startup.
+
+    The example values of a table's columns change with its rows. Routers publish them, but no answer depends on them.
+    """
+    description = plan.pool.model_dump(mode="json", exclude={"members"})
+    if not with_examples:
+        for column in description.get("columns", ()):
+            column.pop("example", None)
+    return description
 
 
 def check_live_change(old: Plan, new: Plan, undeployed: Collection[str]) -> None:

@@ -16,7 +16,7 @@ from coe.deploy.build import _check_keys, header, serve_config
 from coe.errors import InvalidInput, Stale
 from coe.members.code import fingerprint
 from coe.serving.app import CascadeArgs, build
-from coe.serving.member import loaded
+from coe.serving.model_loading import loaded
 from coe.storage.files import to_yaml
 from coe.types import Member, Prices
 from tests import factories

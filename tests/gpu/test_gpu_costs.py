@@ -5,6 +5,7 @@ from __future__ import annotations
 import subprocess
 import sys
 import tempfile
+from functools import partial
 from pathlib import Path
 
 import numpy as np
@@ -16,7 +17,7 @@ from coe.cost.estimate import CoreTimes, estimated, speed_of
 from coe.cost.machines import offers, price_list
 from coe.members.base import BatchReply
 from coe.members.devices.assignment import Device
-from coe.serving import member
+from coe.serving.batch_executor import BatchExecutor
 from coe.types import Offer, Profile
 from coe.types.variants import Variant, with_variants
 
@@ -79,8 +80,9 @@ def test_a_replica_pays_for_the_part_of_the_gpu_that_it_had(tmp_path: Path, monk
             return BatchReply(batch)
 
     monkeypatch.setattr(tempfile, "tempdir", str(tmp_path))
-    monkeypatch.setattr(member, "time", type("Clock", (), {"perf_counter": lambda: OneSecond.now_s}))
-    answer, batch = member.answering(OneSecond, "node", Device("T4", 0.125, 15)), np.ones((1, 1))
+    monkeypatch.setattr("coe.serving.batch_executor.time", type("Clock", (), {"perf_counter": lambda: OneSecond.now_s}))
+    answer = partial(BatchExecutor("node", Device("T4", 0.125, 15)).run, OneSecond())
+    batch = np.ones((1, 1))
     assert answer(batch).busy_s * 0.125 == 1, "alone it has the whole GPU"
     command = [sys.executable, "-S", "-c", NEIGHBOUR, *tmp_path.iterdir()]
     with subprocess.Popen(command, stdin=subprocess.PIPE, stdout=subprocess.PIPE) as neighbour:

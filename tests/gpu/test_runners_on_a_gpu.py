@@ -10,6 +10,7 @@ from collections.abc import Callable, Iterator
 from concurrent.futures import ProcessPoolExecutor
 from contextlib import AbstractContextManager, nullcontext
 from dataclasses import replace
+from functools import partial
 from pathlib import Path
 from typing import Any
 
@@ -27,7 +28,8 @@ from coe.members.hub.texts import Texts
 from coe.members.images.options import with_fast_preprocessing
 from coe.members.shorthand import member_from
 from coe.router.queries import DeviceLost
-from coe.serving.member import answering, loaded, loaded_on
+from coe.serving.batch_executor import BatchExecutor
+from coe.serving.model_loading import loaded, loaded_on
 from coe.serving.replica_server import ReplicaServer
 from coe.serving.transport import ReplicaClosing, ReplicaConnection
 from coe.types import MISSING_VOTE, BatchTiming, Pool
@@ -174,7 +176,7 @@ def test_every_batch_size_is_warm_and_the_largest_must_fit_in_the_share(tmp_path
 @pytest.mark.usefixtures("gpu")
 def test_a_batch_that_runs_out_of_memory_is_halved(tmp_path: Path) -> None:
     pool = pool_of(tmp_path, "Wide")
-    answer = answering(lambda: loaded_on(SMALL, pool.members[0], pool, tmp_path), "node", SMALL, ITEMS[:1])
+    answer = partial(BatchExecutor("node", SMALL, ITEMS[:1]).run, loaded_on(SMALL, pool.members[0], pool, tmp_path))
     assert answer(np.tile(ITEMS, (32, 1))).probs.argmax(axis=1).tolist() == [1, 0] * 32
     assert sys.modules["gpu_nets"].SIZES == [64, 32, 16, 16, 32, 16, 16]
 
@@ -188,7 +190,7 @@ def test_a_module_that_leaves_a_tensor_on_the_cpu_does_not_start(tmp_path: Path)
 @pytest.mark.usefixtures("gpu")
 def test_an_index_outside_an_embedding_fails_its_item_alone(tmp_path: Path) -> None:
     pool = pool_of(tmp_path, "Embedded")
-    answer = answering(lambda: loaded_on(WHOLE, pool.members[0], pool, tmp_path), "node", WHOLE, ITEMS[:1])
+    answer = partial(BatchExecutor("node", WHOLE, ITEMS[:1]).run, loaded_on(WHOLE, pool.members[0], pool, tmp_path))
     probs = answer(np.array([ITEMS[0], [1, 77, 0, 0], ITEMS[1]], dtype=np.float32)).probs
     assert np.where(np.isnan(probs[:, 0]), MISSING_VOTE, probs.argmax(axis=1)).tolist() == [1, MISSING_VOTE, 0]
 
@@ -199,7 +201,7 @@ def lose_the_device(folder: Path, enter: Callable[[], object] = bool) -> None:
 
     def load() -> Any:
         enter()
-        return answering(lambda: loaded(pool, placement(), str(folder), WHOLE), "node", WHOLE, ITEMS[:1])
+        return partial(BatchExecutor("node", WHOLE, ITEMS[:1]).run, loaded(pool, placement(), str(folder), WHOLE))
 
     async def asked() -> None:
         server = ReplicaServer("replica", "127.0.0.1", load)

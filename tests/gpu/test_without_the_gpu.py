@@ -18,7 +18,7 @@ from coe.deploy.profile import _Measurement, measured_on
 from coe.errors import Unavailable
 from coe.members.devices import onnx_session
 from coe.members.devices.assignment import CPU, Device, placed_on
-from coe.serving.member import device_of, loaded
+from coe.serving.model_loading import device_of, loaded
 from coe.types import Member
 from tests.gpu.gpu_case import ITEMS, placement, pool_of
 from tests.gpu.stand_in import StandIn

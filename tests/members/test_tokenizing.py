@@ -11,18 +11,18 @@ from hypothesis import strategies as st
 
 pytest.importorskip("transformers", reason="needs pip install '.[transformers]'")
 
+
 import transformers
 
 from coe.members.base import BatchReply, make_runner
-from coe.members.devices.assignment import CPU
 from coe.members.hub.lengths import groups, padded_passes
 from coe.members.hub.texts import Texts
 from coe.members.hub.tokenizing import TextEncoder
 from coe.members.preprocessing import Step, apply_chains_to_batch
 from coe.members.shorthand import member_from
 from coe.profiling.steps import time_host
-from coe.serving.member import build_pipeline
-from coe.serving.pipeline import LoadedModel, ModelWorker, Pipeline
+from coe.serving.batch_executor import BatchExecutor
+from coe.serving.pipeline import LoadedModel, ModelWorker, Pipeline, build_pipeline
 from coe.types import Placement, Pool
 from coe.types.plan_parts import SharedModel
 from tests.members.hub_case import REVISIONS, close, own_cache  # noqa: F401
@@ -126,7 +126,7 @@ def test_models_with_equal_tokenizers_split_a_batch_once_and_answer_as_alone(tmp
     figures = {"replicas": 1, "traffic": 1, "expected_batch": 1, "expected_busy_s": 0.001, "utilisation": 0.1}
     shared = tuple(SharedModel(member=name, busy_share=0.4) for name in entries)
     placement = Placement(member="first", node_type="node", batch_size=16, share=1.0, shared=shared, **figures)
-    pipeline = build_pipeline(load, pool, placement, "node", CPU)
+    pipeline = build_pipeline(load, pool, placement, BatchExecutor("node"))
     splits.clear()
 
     first, second = pipeline.submit(np.array(TEXTS)[:, None]).result().probs.reshape(2, len(TEXTS), -1)

@@ -13,7 +13,7 @@ import coe
 from coe.cost.model import HOURS_PER_MONTH
 from coe.members.base import make_runner
 from coe.members.devices.assignment import Device, placed_on
-from coe.members.runners.server_runner import ServerLost
+from coe.members.interface import ServerLost
 from coe.planner.packing import pack_nodes
 from coe.project.classifiers.serve.serve_config import write_cluster_files
 from coe.project.consent import of_members

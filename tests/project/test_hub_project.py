@@ -21,7 +21,7 @@ from coe.profiling.estimate import core_times
 from coe.project.classifiers.stages import hub_models
 from coe.project.project import Project
 from coe.project.proposal import proposal
-from coe.serving import member
+from coe.serving.model_loading import loaded
 from tests.members.tiny_models import NAMES, alone, photos, saved, texts, vit
 
 pytestmark = [pytest.mark.slow, pytest.mark.xdist_group("hub")]
@@ -53,13 +53,12 @@ def test_check_and_every_replica_compare_with_the_pipeline(tmp_path: Path, monke
     """The data lack the class b, which the service answers all the same."""
     probs = labelled(tmp_path, ("a", None, "c"))
     monkeypatch.setattr("coe.project.classifiers.stages.timings.TIMING_S", 0.1)
-    monkeypatch.setattr(member, "simulated_device", lambda: None)
     for _ in range(2):
         check = project(tmp_path, "m: m").check()
         assert "m matches its pipeline on 20 rows" in check.details()
     pool, placement = check.plan.pool, check.plan.placements[0]
     assert pool.classes == ("a", "c", "b")
-    served = member.loaded(pool, placement, str(tmp_path)).predict(np.array(ITEMS)[:, None])
+    served = loaded(pool, placement, str(tmp_path)).predict(np.array(ITEMS)[:, None])
     assert served == pytest.approx(probs[:, [0, 2, 1]], abs=1e-4)
     certified = project(tmp_path, "m: m").predictions()
     assert not _difference("m", certified.probs[0, 0] + 0.001, certified)
@@ -67,7 +66,7 @@ def test_check_and_every_replica_compare_with_the_pipeline(tmp_path: Path, monke
     right = TextEncoder.encode
     monkeypatch.setattr(TextEncoder, "encode", lambda self, items: right(self, [text[:-1] for text in items]))
     with pytest.raises(InvalidInput, match="must match its pipeline.*a synthetic item"):
-        member.loaded(pool, placement, str(tmp_path))
+        loaded(pool, placement, str(tmp_path))
     with pytest.raises(InvalidInput, match=r"differs on the item '\d+', got [\d.]+ for '.' instead of"):
         project(tmp_path, "other: m").check()
 

@@ -13,7 +13,7 @@ from coe.members.base import BatchReply
 from coe.members.checks.self_check import FOLDER, CheckSample, sample_file
 from coe.members.devices.assignment import CPU
 from coe.project.classifiers.serve.serve_config import write_cluster_files
-from coe.serving.member import check_outputs, loaded
+from coe.serving.model_loading import check_outputs, loaded
 from coe.serving.self_check_alerts import SelfCheckAlerts
 from tests.fleet_case import aws_plan
 from tests.starter_case import write_quick_starter

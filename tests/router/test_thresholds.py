@@ -4,6 +4,7 @@ from __future__ import annotations
 
 import asyncio
 from dataclasses import replace
+from functools import partial
 from pathlib import Path
 from typing import Any
 
@@ -12,9 +13,8 @@ import pytest
 
 from coe.cascade.evaluate import route, validate_cascade
 from coe.members.base import make_runner
-from coe.members.devices.throttling import Paced
 from coe.router.queries import MemberReply
-from coe.serving.member import answering
+from coe.serving.batch_executor import BatchExecutor
 from coe.serving.replica_server import ReplicaServer
 from coe.serving.transport import ReplicaConnection
 from coe.types import Cascade, Member, Placement, Pool, Tier
@@ -58,13 +58,11 @@ def probabilities(batch: np.ndarray) -> np.ndarray:
 @pytest.mark.parametrize("last", [0.7, -1.0], ids=["as one batch", "item by item after a failure"])
 def test_replica_sends_predictions_with_unchanged_probabilities(tmp_path: Path, last: float) -> None:
     member = Member(name="m", runner="callable", model=f"{__name__}:probabilities", threshold=0.15)
-    runner = Paced(
-        make_runner(member, Pool(classes=("0", "1"), input_shape=(1,), members=(member,)), tmp_path), lambda _: 0
-    )
+    runner = make_runner(member, Pool(classes=("0", "1"), input_shape=(1,), members=(member,)), tmp_path)
     runner.load()
 
     async def ask() -> MemberReply:
-        server = ReplicaServer("replica", "127.0.0.1", lambda: answering(lambda: runner, "node"))
+        server = ReplicaServer("replica", "127.0.0.1", lambda: partial(BatchExecutor("node").run, runner))
         connection = ReplicaConnection(await server.address("127.0.0.1"))
         try:
             return await connection.predict(np.array([[0.14], [0.15], [0.16], [last]], dtype=np.float32))

@@ -3,15 +3,18 @@
 from __future__ import annotations
 
 import asyncio
+import subprocess
 import sys
+from functools import partial
 from typing import Any
 
 import numpy as np
 import pytest
 
 from coe.members.base import BatchReply
-from coe.router.queries import Votes
-from coe.serving.member import answering
+from coe.members.interface import ServerLost
+from coe.router.queries import DeviceLost, Votes
+from coe.serving.batch_executor import BatchExecutor
 from coe.serving.replica_server import ReplicaServer
 from coe.serving.transport import MemberError, ReplicaConnection
 from coe.types import MISSING_VOTE
@@ -29,7 +32,7 @@ class Fragile:
 
 
 def served(runner: Any) -> ReplicaServer:
-    return ReplicaServer("r1", HERE, lambda: answering(runner, "node"))
+    return ReplicaServer("r1", HERE, lambda: partial(BatchExecutor("node").run, runner()))
 
 
 def test_a_model_that_wants_to_exit_fails_one_batch_and_answers_the_next() -> None:
@@ -57,7 +60,7 @@ def test_an_item_that_a_model_cannot_read_takes_no_vote_from_its_neighbours() ->
                 raise ValueError("unknown category")
             return BatchReply(np.tile([0.25, 0.75], (len(batch), 1)))
 
-    answer = answering(Picky, "node")
+    answer = partial(BatchExecutor("node").run, Picky())
     votes = Votes.from_output(answer(np.array([[1], [-1], [2]])).probs)
     assert votes.answers.tolist() == [1, MISSING_VOTE, 1]
     with pytest.raises(ValueError, match="unknown category"):
@@ -96,3 +99,50 @@ def test_batches_of_serve_and_of_routers_wait_for_each_other() -> None:
         await server.close()
 
     asyncio.run(asked())
+
+
+@pytest.mark.parametrize(("computes_s", "took_s"), [(0.02, 0.2), (0.3, 0.3)], ids=["as-planned", "slow-machine"])
+def test_a_simulated_accelerator_takes_the_planned_time(computes_s, took_s, monkeypatch):
+    class Clock:
+        now_s = 100.0
+
+        def perf_counter(self):
+            return self.now_s
+
+        def sleep(self, seconds):
+            self.now_s += seconds
+
+    class Busy:
+        def ask(self, batch):
+            clock.sleep(computes_s)
+            return BatchReply(batch)
+
+    clock = Clock()
+    monkeypatch.setattr("coe.serving.batch_executor.time", clock)
+
+    reply = BatchExecutor("node", simulated_s=lambda items: 0.05 * items).run(Busy(), np.eye(4))
+
+    np.testing.assert_array_equal(reply.probs, np.eye(4))
+    assert reply.busy_s == clock.now_s - 100.0 == pytest.approx(took_s)
+    assert reply.is_simulated
+
+
+def test_a_lost_server_is_a_lost_device_and_gets_no_retries():
+    batches = []
+
+    class Down:
+        def ask(self, batch):
+            batches.append(batch)
+            raise ServerLost("the server has exited")
+
+    with pytest.raises(DeviceLost, match="has exited"):
+        BatchExecutor("node").run(Down(), np.eye(4))
+    assert len(batches) == 1
+
+
+@pytest.mark.slow
+def test_a_replica_starts_without_libraries_that_its_model_does_not_need():
+    program = "import sys, ray.serve; old = {*sys.modules}; import coe.serving.member; print(*{*sys.modules} - old)"
+    imported = subprocess.run([sys.executable, "-c", program], capture_output=True, text=True, check=True).stdout
+
+    assert {"httpx", "numba", "scipy.special", "sklearn", "torch"}.isdisjoint(imported.split())

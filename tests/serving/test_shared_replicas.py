@@ -18,12 +18,13 @@ from coe.data.images import BadPicture
 from coe.deploy import smoke_check
 from coe.deploy.build import APPLICATION, serve_config, to_yaml
 from coe.ledger import read_ledger
-from coe.members.base import Checked, make_runner
+from coe.members.base import Checked, blank_batch, make_runner
 from coe.members.devices.assignment import CPU, Device
 from coe.profiling.steps import StepTimer
 from coe.report.summarise import summarise
 from coe.router.queries import DeviceLost
-from coe.serving.member import build_pipeline
+from coe.serving.batch_executor import BatchExecutor
+from coe.serving.pipeline import build_pipeline
 from coe.serving.replica_server import ReplicaServer
 from coe.serving.transport import ReplicaConnection
 from coe.types import Access
@@ -58,7 +59,8 @@ def runners():
 
 def pipeline_of(runners, device=CPU):
     pool = step_pool()
-    return build_pipeline(lambda name: Checked(runners[name], name, pool), pool, SHARED, "node-1", device)
+    executor = BatchExecutor("node-1", device, blank_batch(pool, 1))
+    return build_pipeline(lambda name: Checked(runners[name], name, pool), pool, SHARED, executor)
 
 
 def outputs(pipeline, rows):
@@ -107,7 +109,7 @@ def test_a_damaged_file_makes_all_models_abstain_on_that_item(runners):
 
 @pytest.mark.slow
 def test_a_hung_model_is_skipped_until_it_returns(runners, monkeypatch):
-    monkeypatch.setattr("coe.serving.member.HUNG_S", 2.0)
+    monkeypatch.setattr("coe.serving.pipeline.HUNG_S", 2.0)
     released = Event()
     classify = runners["middle"].classify_preprocessed
     runners["middle"].classify_preprocessed = lambda inputs: released.wait(TIMEOUT_S) and classify(inputs)

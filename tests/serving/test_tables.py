@@ -6,6 +6,7 @@ import asyncio
 import json
 from collections.abc import Iterator
 from contextlib import suppress
+from functools import partial
 from pathlib import Path
 from typing import Any
 
@@ -26,11 +27,11 @@ from coe.errors import InvalidInput
 from coe.members.base import make_runner
 from coe.members.runners.endpoint_runner import EndpointRunner
 from coe.project.classifiers.serve.load_test import drive
+from coe.serving.batch_executor import BatchExecutor
 from coe.serving.http.predict_api import parsed_items, predict_schema
 from coe.serving.http.v2 import tensors as v2
 from coe.serving.http.v2.messages import CLASSES
 from coe.serving.http.v2.rpc import inference
-from coe.serving.member import answering
 from coe.serving.replica_server import ReplicaServer
 from coe.serving.transport import ReplicaConnection
 from coe.types import Access, Member
@@ -89,7 +90,7 @@ def test_a_replica_gives_its_model_the_same_rows(tmp_path: Path) -> None:
     def load() -> Any:
         runner = make_runner(pool.members[0], pool, tmp_path)
         runner.load()
-        return answering(lambda: runner, "node")
+        return partial(BatchExecutor("node").run, runner)
 
     async def asked() -> Any:
         server = ReplicaServer("r1", "127.0.0.1", load)

@@ -7,7 +7,7 @@ from collections.abc import Callable, Sequence
 from dataclasses import dataclass
 
 import numpy as np
-from scipy.special import bdtrc
+import scipy  # It imports its subpackages on first use, so replicas start without them.
 
 from coe.members.base import Batch
 from coe.types import IntArray, Probabilities
@@ -40,7 +40,7 @@ class LogComparison:
     @property
     def is_refuted(self) -> bool:
         """Whether significantly more rows differ than `NOISE` explains."""
-        return self.differing > 0 and bool(bdtrc(self.differing - 1, self.rows, NOISE) < FALSE_ALARM)
+        return self.differing > 0 and bool(scipy.special.bdtrc(self.differing - 1, self.rows, NOISE) < FALSE_ALARM)
 
     def __str__(self) -> str:
         return f"differs from its logged answers on {self.differing} of {self.rows} rows"

@@ -3,7 +3,7 @@
 from __future__ import annotations
 
 import numpy as np
-from scipy.special import expit
+import scipy  # It imports its subpackages on first use, so replicas start without them.
 
 from coe.types import FloatArray, Member, Probabilities
 from coe.types.label_sets import label_margins
@@ -36,6 +36,6 @@ def output_changes(probs: Probabilities, other: Probabilities, n_labels: int) ->
 
     is_set_new = (probs.argmax(axis=1) != other.argmax(axis=1)) & ~is_abstention_new
     with np.errstate(invalid="ignore"):  # rounded probabilities of a certain answer carry no margins
-        scores = [expit(label_margins(rows, rows.argmax(axis=1), n_labels)) for rows in (probs, other)]
+        scores = [scipy.special.expit(label_margins(rows, rows.argmax(axis=1), n_labels)) for rows in (probs, other)]
     changes[is_set_new] = np.fmax(np.abs(scores[0] - scores[1]).max(axis=1), crossing)[is_set_new]
     return changes

@@ -17,6 +17,7 @@ from coe.llm.base_url import OpenAIAddress
 from coe.members.base import Batch, BatchReply
 from coe.members.devices import local_hardware
 from coe.members.devices.assignment import placed
+from coe.members.interface import ServerLost
 from coe.members.runners.openai_runner import OpenAIRunner
 from coe.members.server_entry import server_of
 from coe.servers.command import Command
@@ -27,10 +28,6 @@ from coe.types import Member, Pool
 from coe.types.servers import MAX_SERVER_BATCH, ServerPlacement
 
 log = logging.getLogger("coe.member.server")
-
-
-class ServerLost(Unavailable):
-    """A runner's server has failed, and answers nothing until another one has started."""
 
 
 class ServerRunner(OpenAIRunner):

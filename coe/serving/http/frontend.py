@@ -10,7 +10,6 @@ from typing import TYPE_CHECKING
 from fastapi import FastAPI, Response
 
 from coe.router.queries import Submit
-from coe.serving.http.bound_pages import fetch_page
 from coe.serving.http.direct import DirectProtocol
 from coe.serving.http.handle_api import HandleApi
 from coe.serving.http.live_page import AllMetrics
@@ -82,6 +81,8 @@ class Frontend:
 
     async def fetch_page(self, page: str, query: str, headers: Mapping[str, str]) -> Response:
         """Return a page of the dashboard without a web server."""
+        from coe.serving.http.bound_pages import fetch_page  # imports httpx, which most routers never need
+
         return await fetch_page(self._pages, page, query, headers)
 
     @cached_property

@@ -24,7 +24,6 @@ from coe.data.labels import Logits
 from coe.errors import InvalidInput
 from coe.members.base import Checked, Runner, make_runner
 from coe.members.code import fingerprint
-from coe.members.devices.throttling import Paced
 from coe.members.predict import answered
 from coe.members.shorthand import member_from
 from coe.storage.files import write_predictions
@@ -474,34 +473,6 @@ def test_a_fingerprint_of_something_missing_is_refused(tmp_path: Path, changes: 
     member = torch_member(tmp_path, **changes)
     with pytest.raises(InvalidInput, match=f"model 'm': .*{message}"):
         fingerprint(member, tmp_path)
-
-
-# --- Pacing -----------------------------------------------------------------------------------------------------------
-
-
-@pytest.mark.parametrize(
-    ("computes_s", "took_s"), [(0.02, 0.2), (0.3, 0.3)], ids=["as-planned", "a-machine-that-is-too-slow-is-late"]
-)
-def test_a_simulated_accelerator_takes_the_planned_time(computes_s: float, took_s: float) -> None:
-    """On a virtual clock; 0.05 s an item are planned."""
-    now_s = [100.0]
-
-    def passes(seconds: float) -> None:
-        now_s[0] += seconds
-
-    class Busy(Fixed):
-        def predict(self, batch: np.ndarray) -> np.ndarray:
-            passes(computes_s)
-            return super().predict(batch)
-
-    busy = Checked(Busy([[0.5, 0.5, 0.0]] * 4), "m1", pool(Member(name="m1")))
-    runner = Paced(busy, lambda items: 0.05 * items, clock_s=lambda: now_s[0], sleep=passes)
-    np.testing.assert_array_equal(runner.predict(np.zeros((4, 4))), [[0.5, 0.5, 0.0]] * 4)
-    assert now_s[0] - 100.0 == pytest.approx(took_s)
-
-
-def test_pacing_passes_the_rest_through() -> None:
-    assert Paced(Checked(Fixed([[1.0]]), "m1", pool(Member(name="m1"))), lambda _items: 0.0).memory_gib() == 0.25
 
 
 # --- What the cluster is told -----------------------------------------------------------------------------------------
