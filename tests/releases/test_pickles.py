@@ -1,8 +1,11 @@
-"""Pickles of an earlier release lack the fields that were added since. `make test-upgrade` loads real ones."""
+"""Pickles of an earlier release lack the fields that were added since. `make test-upgrade` loads every type."""
 
 import copy
 import dataclasses
+import json
+import lzma
 import pickle
+from pathlib import Path
 
 import pytest
 from pydantic import BaseModel
@@ -53,3 +56,18 @@ def test_an_error_keeps_its_message(error):
     loaded = pickle.loads(pickle.dumps(error))
 
     assert (str(loaded), vars(loaded)) == (str(error), vars(error))
+
+
+@pytest.mark.parametrize("release", ["0.2.0", "0.3.0", "0.4.0", "0.5.0", "0.6.0", "0.7.0"])
+def test_the_results_that_a_release_has_pickled_still_work(release):
+    path = Path(__file__).parents[1] / "stored" / "pickles" / f"{release}.pkl.xz"
+    stored = pickle.loads(lzma.decompress(path.read_bytes()))
+    plan, check, simulation = stored["Plan"], stored["Check"], stored["Simulation"]
+
+    assert plan.fingerprint() == stored["fingerprint"]
+    assert "c7i.large" in plan.explain()
+    assert "$130" in str(check)
+    assert check.details()
+    assert json.loads(json.dumps(check.as_dict()))["usd_per_month"] == pytest.approx(coe.monthly(plan).usd)
+    assert simulation.plan == plan
+    assert "latency" in str(simulation)
