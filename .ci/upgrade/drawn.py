@@ -2,6 +2,9 @@
 
 The examples of a release show what its authors thought of. These projects combine settings that nobody chose, and put
 the load near the limits of a quota or of fixed replicas. Their models are arithmetic, and their timings are stated.
+
+The later seeds choose between small and large nodes, with a cost limit just above what the old release rents. Every
+project must also pass the guide's cost gate against the old release's plan.
 """
 
 from __future__ import annotations
@@ -19,11 +22,13 @@ from typing import Any
 
 import yaml
 from comparison import Comparison
-from facts import PRICE, Facts, json_facts, regressions
+from facts import EXCEEDED, PRICE, Facts, json_facts, regressions
 from released import Scenario
 from worker import run_quietly
 
-PROJECTS = 36
+PROJECTS = 48
+FIRST_WITH_LIMITS = 36
+LIMITS = ("max_cost", "budget", "only the gate")
 KINDS = ("one model", "written cascade", "searched cascade", "student")
 CPU_TYPES = ("aws/c7i.large", "gcp/e2-standard-2")
 GPU_TYPES = ("aws/g4dn.2xlarge", "azure/NC4as-T4-v3")
@@ -65,16 +70,23 @@ def drawn_scenarios(comparison: Comparison, work: Path) -> Iterator[Scenario]:
 
 
 def _compare_project(comparison: Comparison, seed: int, folder: Path) -> None:
-    write_project(folder, seed)
+    settings = write_project(folder, seed)
     with chdir(folder):
         old = observe()
+        if seed >= FIRST_WITH_LIMITS and old["exit code"] == "0":
+            _add_limit(settings, LIMITS[seed % len(LIMITS)], old)
+            Path("coe.yaml").write_text(yaml.safe_dump(settings))
+            old = observe()
+        if old["exit code"] == "0":
+            shutil.copyfile(".coe/plan.yaml", _old_plan_path())
     if old["exit code"] not in ("0", "3"):
         raise RuntimeError(f"the old release rejects the project: {old['error']}")
 
     upgraded = comparison.new.call(observe, folder=folder)
 
     shutil.rmtree(folder)
-    settings = write_project(folder, seed)
+    write_project(folder, seed)
+    (folder / "coe.yaml").write_text(yaml.safe_dump(settings))
     cloned = comparison.new.call(observe, folder=folder)
 
     # Each line names its project, so that a recorded correction excuses no other one.
@@ -83,14 +95,42 @@ def _compare_project(comparison: Comparison, seed: int, folder: Path) -> None:
         comparison.add_lines(f"{state}: {json.dumps(settings)} {new['error']}".strip(), lines)
 
 
+def _add_limit(settings: Settings, limit: str, old: Facts) -> None:
+    """Limit the cost to just above that of the old release's plan."""
+    if limit == "max_cost":
+        settings["service"]["scaling"] = {"max_cost": f"${1.02 * _peak_rent_usd_per_hour():.4f}/h"}
+    elif limit == "budget":
+        settings["promise"]["budget"] = f"{math.ceil(1.02 * float(old[PRICE]))} USD/month"
+
+
+def _old_plan_path() -> Path:
+    return Path.cwd().with_suffix(".plan.yaml")
+
+
+def _peak_rent_usd_per_hour() -> float:
+    plan = yaml.safe_load(Path(".coe/plan.yaml").read_text(encoding="utf-8"))
+    return float(sum(nodes["count"] * nodes["usd_per_hour"] for nodes in plan["nodes"]))
+
+
+def _exceeded_limit(usd_per_month: float) -> str:
+    """Return the cost limit that the current folder's plan exceeds, or an empty string."""
+    settings = Path("coe.yaml").read_text(encoding="utf-8")
+    for pattern, usd in ((r"max_cost: \$([\d.]+)", _peak_rent_usd_per_hour()), (r"budget: (\d+)", usd_per_month)):
+        if (limit := re.search(pattern, settings)) and usd > float(limit[1]):
+            return limit[0]
+    return ""
+
+
 def observe() -> Facts:
-    """Check the project in the current folder and write its cluster files. Return the facts about both."""
+    """Check the project in the current folder, write its cluster files, and run its gate. Return the facts."""
     from tests.journeys.measurements import fixed_measurements
 
     with fixed_measurements():
         exit_code, check, messages = run_quietly(["check", "--json"])
         if exit_code == 0:
             exit_code, _, messages = run_quietly(["plan", "--write", "cluster"])
+        if exit_code == 0 and _old_plan_path().exists():
+            exit_code, _, messages = run_quietly(["plan", "--against", str(_old_plan_path()), "--at-most", "10%"])
     if exit_code != 0:
         error = " ".join(messages.partition("error: ")[2].split())
         return {"exit code": str(exit_code), "error": error[:300]}
@@ -100,6 +140,7 @@ def observe() -> Facts:
         "exit code": "0",
         "error": "",
         PRICE: f"{json.loads(check)['usd_per_month']:.2f}",
+        EXCEEDED: _exceeded_limit(json.loads(check)["usd_per_month"]),
         **{subject: kind for subject, kind in json_facts(check).items() if not _KEYED_BY_MODEL.search(subject)},
         **json_facts(json.dumps(manifest), "rayservice"),
     }
@@ -126,7 +167,11 @@ def write_project(folder: Path, seed: int) -> Settings:
     peak_per_s = draw.choice((20, 100, 400))
 
     fleet = draw.choice(("quota", "replicas") if kind == "one model" else ("replicas", "gpus", "cpus", "cpus"))
-    if fleet == "quota":
+    if seed >= FIRST_WITH_LIMITS:
+        # Four small nodes rent for less than a large one, but their disks and addresses cost more than that saves.
+        settings["machines"] = [{"aws/c7i.large": draw.choice((0.077, 0.08))}, {"aws/c7i.2xlarge": 0.357}]
+        peak_per_s = round(draw.choice((2600, 5600)) / row_ms) * (1 if kind == "one model" else 4)
+    elif fleet == "quota":
         peak_per_s = _add_quota(settings, draw)
     elif fleet == "gpus":
         settings["machines"] = [{draw.choice(GPU_TYPES): 0.55}]

@@ -18,6 +18,7 @@ SECRET = "confidential-customer"
 """The scenarios put this text into their data, so that its copies can be recognized."""
 ABSENT = "absent"
 PRICE = "dollars a month"
+EXCEEDED = "exceeded limit"
 
 _TYPE_NAMES = {bool: "boolean", int: "number", float: "number", str: "string", list: "array", dict: "object"}
 _ENTRY_NAMES = ("member", "name")
@@ -112,6 +113,8 @@ def regressions(old: Facts, new: Facts) -> list[str]:
     lines = [line for line in differences(old, new) if line.startswith("field ") and "[]: " not in line]
     if PRICE in old and PRICE in new and float(new[PRICE]) > (1 + _PRICE_TOLERANCE) * float(old[PRICE]):
         lines.append(f"{PRICE}: {old[PRICE]} -> {new[PRICE]}")
+    if new.get(EXCEEDED) and not old.get(EXCEEDED):
+        lines.append(f"{EXCEEDED}: {new[EXCEEDED]}")
     return lines
 
 
