@@ -84,6 +84,10 @@ class Remedy(str):
         )
 
 
+ODD_SPACES = {"\u00a0": "no-break space", "\u202f": "narrow no-break space", "\u200b": "zero-width space"}
+"""Characters that come with text from web pages and word processors, and that a terminal does not show."""
+
+
 @dataclass(frozen=True)
 class Problem:
     """One mistake: where it is, which rule it breaks, what was found, and what to do about it."""
@@ -102,6 +106,9 @@ class Problem:
         text = f"{self.where}: {self.rule}" if self.where else self.rule
         if self.found:
             text += f", got {self.found}"
+        for character, name in ODD_SPACES.items():
+            text = text.replace(character, f"<{name}>")
+
         if self.remedy:
             text += f"; {self.remedy}"
         return text

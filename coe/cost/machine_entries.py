@@ -6,7 +6,7 @@ import re
 from collections.abc import Mapping, Sequence
 from typing import Any
 
-from coe.cost import instance_types, own_machines
+from coe.cost import accelerators, instance_types, own_machines
 from coe.cost.catalog import Catalog, bundled_catalog
 from coe.cost.instance_types import SPOT_SUFFIX
 from coe.cost.price_list import name_of, price_list
@@ -129,6 +129,11 @@ def price_origin(given: Mapping[str, Any], day: str | None) -> dict[str, Any]:
     return {"source": source, "date": _newest_day()}
 
 
+def has_unsourced_price(offer: Offer) -> bool:
+    """Return whether the user has written an offer's price, without a `source`."""
+    return offer.source in (OWN_PRICE, _DATED_OWN_PRICE)
+
+
 def _newest_day() -> str:
     return max(offer.date for offer in price_list().offers)
 
@@ -201,6 +206,10 @@ def _unknown(name: str, where: str, catalog: Catalog) -> Problem:
             remedy="pass the local hardware as the argument `here`",
         )
 
+    if with_gpu := _types_with_gpu(name, catalog):
+        remedy = f"did you mean {' or '.join(with_gpu)}? To choose a model's GPU type, use `placement`"
+        return Problem(where, "must be an instance type, not a GPU type", f"'{name}'", remedy)
+
     names = [*dict.fromkeys(map(name_of, catalog.current())), *catalog.clouds, HERE, LAPTOP, CLUSTER]
     similar = similar_names(name, names, count=_SHOWN, cutoff=0.5)
     similar = similar or [known for known in names if name.lower() in known][:_SHOWN]
@@ -210,6 +219,18 @@ def _unknown(name: str, where: str, catalog: Catalog) -> Problem:
     if similar:
         remedy = f"did you mean {' or '.join(similar)}? Otherwise, {remedy}"
     return Problem(where, "is not an instance type in the price list", f"'{name}'", remedy)
+
+
+def _types_with_gpu(name: str, catalog: Catalog) -> list[str]:
+    """Return the cheapest on-demand type of a few clouds that has a GPU, which is named like ``L4`` or ``aws/L4``."""
+    cloud, _, gpu = name.rpartition("/")
+
+    cheapest: dict[str, str] = {}
+    for offer in sorted(filter(catalog.is_candidate, catalog.current()), key=lambda offer: offer.usd_per_hour):
+        has_gpu = offer.accelerators_per_node > 0 and accelerators.is_called(offer.accelerator, gpu)
+        if has_gpu and offer.market == "on_demand" and (not cloud or instance_types.matches(offer, cloud)):
+            cheapest.setdefault(offer.provider or "", name_of(offer))
+    return sorted(cheapest.values())[:_SHOWN]
 
 
 def named_by_region(found: Sequence[Offer]) -> list[Offer]:

@@ -18,6 +18,7 @@ from coe.errors import Infeasible, Unavailable
 from coe.planner.branch_and_bound import is_feasible, solve
 from coe.planner.check import allocation_usd_per_hour
 from coe.planner.problem import PlacementProblem
+from coe.planner.regions import shared_batch_size
 from coe.planner.shortage import describe_shortage
 from coe.types.base import significant
 from coe.types.quotas import exceeded_limits
@@ -43,7 +44,7 @@ def explain_infeasibility(problem: PlacementProblem) -> Infeasible:
                 continue
 
             if not conflict:
-                return Infeasible([explain_unplaceable_members([problem])])
+                return Infeasible([explain_unplaceable_members([problem]) or _explain_pins(problem)])
 
             lines = [_describe(problem, constraint) for constraint in conflict]
             if "quota" in conflict and (shortage := describe_shortage(_without(problem, others), conflict)):
@@ -80,6 +81,23 @@ def explain_unplaceable_members(problems: Sequence[PlacementProblem]) -> str:
             f"{_join_names(too_large)} {verb} more memory than any available accelerator with a nonzero quota has"
         )
     return "; ".join(reasons)
+
+
+def _explain_pins(problem: PlacementProblem) -> str:
+    """Return why a problem has no solution although each model fits somewhere, and no requirement is to blame."""
+    by_tier: dict[int, dict[str, set[int]]] = {}
+    for column in problem.columns:
+        if size := shared_batch_size(column):
+            by_tier.setdefault(problem.tier_of[column.member], {}).setdefault(column.member, set()).add(size)
+
+    for tier, sizes in sorted(by_tier.items()):
+        if not set.intersection(*sizes.values()):
+            found = [f"{name} has {'at most ' if len(own) > 1 else ''}{max(own)}" for name, own in sizes.items()]
+            return (
+                f"the models of tier {tier + 1} need the same batch size, but {_join_names(found)}; "
+                f"write `batch_size: {min(map(max, sizes.values()))}` for each in `placement`"
+            )
+    return "the entries of `placement` cannot all hold in one cluster; remove their `replicas`, `share` or `batch_size`"
 
 
 def format_rounded_up(seconds: float) -> str:
@@ -139,7 +157,9 @@ def _describe(problem: PlacementProblem, constraint: str) -> str:
         return f"at least {problem.min_replicas} replicas of every model"
     if constraint == "floor":
         floor = f"{problem.on_demand_floor:.0%}"
-        return f"the on-demand floor: every model must handle {floor} of its load without spot nodes"
+        return (
+            f"the on-demand floor, from `promise.spot`: every model must handle {floor} of its load without spot nodes"
+        )
     if constraint == "survival":
         return "high availability: every model must handle its load after the loss of any one node"
 
@@ -318,6 +338,7 @@ def _lower_on_demand_floor(problem: PlacementProblem, relaxed: PlacementProblem)
         floor = percent / 100
         if floor < problem.on_demand_floor and is_feasible(replace(relaxed, on_demand_floor=floor)):
             description = f"an on-demand floor of {floor:.0%} instead of {problem.on_demand_floor:.0%}"
+            description += f" (`spot: {100 - percent}%` in `promise`)"
             return _Change(description, replace(problem, on_demand_floor=floor))
     return None
 

@@ -55,8 +55,11 @@ def router_offers(offers: Sequence[Offer], workload: Workload) -> tuple[Offer, .
     if not suitable:
         site = "" if workload.sites is None else f" at {workload.sites.ingress}, where the queries arrive,"
         rule = f"the router needs an instance type that is not spot{site} but there is none"
-        remedy = "add one, or set another router_node_type in the workload"
-        raise InvalidInput(Problem("prices: offers", rule, remedy=remedy))
+        remedy = "add an on-demand one"
+        if workload.sites is not None:
+            server = f"{{box: {{vcpus: 8, memory_gib: 32, usd_per_hour: 0.10, site: {workload.sites.ingress}}}}}"
+            remedy = f"add your server there, as in `{server}`, or remove `sites`"
+        raise InvalidInput(Problem("machines", rule, remedy=remedy))
 
     if workload.survive_node_loss and all(offer.quota == 1 for offer in suitable):
         available = ", ".join(f"1 x {offer.node_type}" for offer in suitable)

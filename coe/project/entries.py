@@ -10,6 +10,7 @@ from typing import Annotated, Literal, Self
 from pydantic import AfterValidator, BeforeValidator, Field, model_validator
 
 from coe.types import Count, FrozenModel, Name, PositiveCount
+from coe.types.base import AcceptsPercent
 
 MAX_REPLICAS = 100_000
 CONFIDENCE = "confidence"
@@ -111,7 +112,7 @@ class Place(FrozenModel):
     """Exact number of replicas. Each reserves one GPU, or one vCPU on a CPU node, unless `share` is set."""
     nodes: Annotated[int, Field(ge=1, le=MAX_REPLICAS)] | None = None
     """Alternative to `replicas`: the number of nodes of one instance type to fill."""
-    share: Annotated[float, BeforeValidator(_from_fraction)] | None = None
+    share: Annotated[float, BeforeValidator(_from_fraction), AcceptsPercent] | None = None
     """Any fraction of a GPU per replica, such as 0.4 or 1/3. Of a vCPU: 1, 0.5, 0.25 or 0.125. A CPU replica may also
     own 2, 4, 8, 16 or 32 vCPUs, for their threads or their memory.
     """

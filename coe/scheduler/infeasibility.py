@@ -24,7 +24,18 @@ _LOOSER = (1.1, 1.5)
 def explain_no_fleet(request: PlanRequest, result: FleetResult) -> Infeasible:
     """Return the error for a request for which `cheapest_fleet` found no placement."""
     error = _explain_requirements(request, result)
-    return Infeasible([*_missing_timings(request), *error.conflict], error.nearest)
+    return Infeasible([*_missing_timings(request), *error.conflict, *_slow_links(request)], error.nearest)
+
+
+def _slow_links(request: PlanRequest) -> Iterator[str]:
+    """Name the links across which no query can be answered in time."""
+    workload = request.workload
+    for link in () if workload.sites is None else workload.sites.links:
+        if link.round_trip_s >= workload.latency_s:
+            yield (
+                f"sites.links.{link.to_site}.round_trip: {link.round_trip_s:g} s leaves no time for a model there "
+                f"within the latency SLO of {workload.latency_s:g} s"
+            )
 
 
 def _missing_timings(request: PlanRequest) -> Iterator[str]:

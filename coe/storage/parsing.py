@@ -10,7 +10,7 @@ from typing import Any
 
 import yaml
 
-from coe.errors import InvalidInput, Problem, Remedy, similar_names
+from coe.errors import ODD_SPACES, InvalidInput, Problem, Remedy, similar_names
 from coe.storage.compression import decompressed
 
 KeyPath = tuple[str | int, ...]
@@ -61,13 +61,14 @@ def parse_mapping(path: Path) -> tuple[dict[str, Any], LineNumbers]:
     try:
         data, line_numbers = _parse_yaml(path, text)
     except yaml.YAMLError as error:
-        raise InvalidInput(_syntax_problem(path, error)) from None
+        raise InvalidInput([_syntax_problem(path, error), *_odd_space_problems(path, text)]) from None
     except (RecursionError, ValueError) as error:  # a recursive anchor, or a number with thousands of digits
         raise InvalidInput(Problem(str(path), "is not a valid coe file", str(error), SEE_EXAMPLE)) from None
 
     if not isinstance(data, dict):
         content = "an empty file" if data is None else f"a {type(data).__name__}"
-        raise InvalidInput(Problem(str(path), "must be a YAML mapping of keys to values", content, SEE_EXAMPLE))
+        problem = Problem(str(path), "must be a YAML mapping of keys to values", content, SEE_EXAMPLE)
+        raise InvalidInput([problem, *_odd_space_problems(path, text)])
     return data, line_numbers
 
 
@@ -219,6 +220,16 @@ def _syntax_problem(path: Path, error: yaml.YAMLError) -> Problem:
     cause = str(getattr(error, "problem", None) or error).split("\n")[0]
     remedy = "indent with spaces" if "\\t" in cause else "check that the file is complete"
     return Problem(where, "is not valid YAML", cause, remedy)
+
+
+def _odd_space_problems(path: Path, text: str) -> list[Problem]:
+    """Name the first character that looks like a space, but neither indents nor separates anything in YAML."""
+    for number, line in enumerate(text.split("\n"), start=1):
+        for column, character in enumerate(line.partition("#")[0], start=1):
+            if character in ODD_SPACES:
+                rule = f"has a {ODD_SPACES[character]} (U+{ord(character):04X}) in column {column}"
+                return [Problem(f"{path}:{number}", rule, remedy="use only ordinary spaces in the file")]
+    return []
 
 
 def _parse_json(path: Path, text: str) -> dict[str, Any]:

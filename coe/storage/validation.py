@@ -3,13 +3,14 @@
 from __future__ import annotations
 
 import json
+from collections.abc import Iterator
 from pathlib import Path
 from typing import Any, TypeVar, get_args
 
 from pydantic import ValidationError
 from pydantic_core import ErrorDetails
 
-from coe.errors import InvalidInput, Problem, WrongKind, check_version, did_you_mean, similar_names
+from coe.errors import ODD_SPACES, InvalidInput, Problem, WrongKind, check_version, did_you_mean, similar_names
 from coe.storage.parsing import SEE_EXAMPLE, KeyPath, LineNumbers, dotted
 from coe.types import FrozenModel
 from coe.types.base import NAME
@@ -91,7 +92,9 @@ def _to_problem(path: Path, line_numbers: LineNumbers, model: type[FrozenModel],
     if error["type"] == "missing":
         return Problem(where, "is missing", remedy="add it")
     if error["type"] == "value_error":
-        return Problem(where, str(error.get("ctx", {}).get("error", error["msg"])))
+        rule = str(error.get("ctx", {}).get("error", error["msg"]))
+        has_odd_space = isinstance(error["input"], str) and not ODD_SPACES.keys().isdisjoint(error["input"])
+        return Problem(where, rule, format_value(error["input"]) if has_odd_space else "")
     return Problem(where, _rule(error), format_value(error["input"]))
 
 
@@ -139,15 +142,29 @@ def _valid_keys(model: type[FrozenModel], key_path: KeyPath) -> list[str]:
     schema = model.model_json_schema()
     definitions = schema.get("$defs", {})
 
+    def forms_of(node: Any) -> Iterator[dict[str, Any]]:
+        if isinstance(node, dict):  # a schema can also be a Boolean
+            yield definitions[node["$ref"].rpartition("/")[2]] if "$ref" in node else node
+            for option in node.get("anyOf", ()):
+                yield from forms_of(option)
+
+    forms = list(forms_of(schema))
     for part in key_path:
-        schema = schema.get("items", {}) if isinstance(part, int) else schema.get("properties", {}).get(part, {})
+        forms = [form for parent in forms for child in _child_schemas(parent, part) for form in forms_of(child)]
 
-        references = [option["$ref"] for option in (schema, *schema.get("anyOf", [])) if "$ref" in option]
-        if references:
-            schema = definitions[references[0].rpartition("/")[2]]
+    return list(dict.fromkeys(key for form in forms for key in form.get("properties", ())))
 
-    return list(schema.get("properties", {}))
+
+def _child_schemas(schema: dict[str, Any], key: str | int) -> list[Any]:
+    """Return the schemas of a list's entry, of a field, or of the value under a name that the user chooses."""
+    if isinstance(key, int):
+        return [schema.get("items")]
+    if key in schema.get("properties", ()):
+        return [schema["properties"][key]]
+    return [schema.get("additionalProperties"), *schema.get("patternProperties", {}).values()]
 
 
 def _suggestion(key: str, valid_keys: list[str]) -> str:
+    if not valid_keys:
+        return "remove it"
     return did_you_mean(key, valid_keys) or f"known keys: {', '.join(valid_keys)}"

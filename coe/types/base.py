@@ -5,11 +5,20 @@ from __future__ import annotations
 import dataclasses
 import hashlib
 import json
+import re
 from typing import Annotated, Any, ClassVar
 
 import numpy as np
 from numpy.typing import NDArray
-from pydantic import BaseModel, ConfigDict, Field, GetJsonSchemaHandler, SerializerFunctionWrapHandler, model_serializer
+from pydantic import (
+    BaseModel,
+    BeforeValidator,
+    ConfigDict,
+    Field,
+    GetJsonSchemaHandler,
+    SerializerFunctionWrapHandler,
+    model_serializer,
+)
 
 MISSING_VOTE = -1
 """The answer of a member that did not answer (dead, late, or never asked)."""
@@ -35,6 +44,15 @@ BoolArray = NDArray[np.bool_]
 Probabilities = NDArray[np.float32]
 Classes = NDArray[np.int32]
 Tokens = NDArray[np.int32]
+
+
+def _from_percent(value: object) -> object:
+    match = re.fullmatch(r"\s*(\d*\.?\d+)\s*%\s*", value) if isinstance(value, str) else None
+    return float(f"{match[1]}e-2") if match else value
+
+
+AcceptsPercent = BeforeValidator(_from_percent)
+"""Lets a fraction be written as ``50%``. The field's own limits still apply."""
 
 
 class FrozenModel(BaseModel):

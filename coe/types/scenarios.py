@@ -8,7 +8,17 @@ from typing import Annotated, ClassVar, Literal, Self
 
 from pydantic import BeforeValidator, Field, TypeAdapter, ValidationError, model_validator
 
-from coe.types.base import Count, ExtendedModel, FrozenModel, Name, NotNegative, OpenFraction, Positive, PositiveCount
+from coe.types.base import (
+    AcceptsPercent,
+    Count,
+    ExtendedModel,
+    FrozenModel,
+    Name,
+    NotNegative,
+    OpenFraction,
+    Positive,
+    PositiveCount,
+)
 from coe.types.hardware import Offer
 
 
@@ -140,7 +150,7 @@ class Scaling(ExtendedModel):
     """Maximum routers; the cluster files add nodes for them on demand. Defaults to the planned routers. If
     `max_replicas` is a number and the service listens on all addresses, that many may start on free nodes.
     """
-    target_utilization: Annotated[float, Field(gt=0, le=1)] | None = None
+    target_utilization: Annotated[float, Field(gt=0, le=1), AcceptsPercent] | None = None
     """For ``reach``: the share of a replica's full-batch throughput to use. Defaults to the plan's, which is 0.6 unless
     a load trace or the latency SLO calls for another.
     """
@@ -148,7 +158,7 @@ class Scaling(ExtendedModel):
     """For ``ongoing``: target in-flight calls per replica. The router sends at most two, so Ray Serve's default of 2
     would never scale up.
     """
-    confidence: OpenFraction = 0.95
+    confidence: Annotated[OpenFraction, AcceptsPercent] = 0.95
     """For ``reach``: confidence level of the upper bound on a model's share of the queries."""
     interval_s: Positive = 1.0
     """Interval between load readings and scaling decisions."""

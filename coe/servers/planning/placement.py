@@ -108,7 +108,7 @@ def _gateway_offer(offers: Sequence[Offer], workload: Workload) -> Offer:
     suited = [o for o in offers if workload.router_node_type or _suits_gateway(o, workload)]
     if not suited:
         rule = "the router needs a CPU-only instance type but there is none"
-        remedy = "add one, or set another router_node_type in the workload"
+        remedy = "add one to `machines`, such as aws/c7i.large"
         raise InvalidInput(Problem("prices: offers", rule, remedy=remedy))
 
     by_price = router_offers(suited, workload)
