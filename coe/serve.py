@@ -13,11 +13,11 @@ If a config file names it, Ray calls it in a task on any node (see `coe.deploy.c
 import os
 import sys
 from collections.abc import Callable, Iterator
-from contextlib import contextmanager
+from contextlib import AbstractContextManager, contextmanager
 from dataclasses import replace
 from functools import partial
 from pathlib import Path
-from typing import Any, NoReturn, TypeVar
+from typing import TYPE_CHECKING, Any, NoReturn, TypeVar
 
 import click
 import ray
@@ -25,6 +25,7 @@ import yaml
 from pydantic import BaseModel, ConfigDict, Field, model_validator
 from ray.serve import Application
 from ray.serve.exceptions import RayServeException
+from ray.serve.schema import ServeApplicationSchema
 
 from coe.deploy import applications, config_updates, service
 from coe.deploy.blueprint import Blueprint, check_nodes, places_for
@@ -38,15 +39,19 @@ from coe.deploy.node_groups import FOLDER, TOKENS, TOKENS_THERE
 from coe.deploy.package import MAX_BYTES, upload_readable
 from coe.deploy.package_reuse import package_digests
 from coe.deploy.run_command import ForegroundApplication, RunCommand, current_command, mount_for_command
-from coe.errors import CoeError, InvalidInput, Problem, Unavailable
-from coe.project.deployed_files import record_files
+from coe.deploy.served_plans import find_ready_plan
+from coe.errors import CoeError, Command, InvalidInput, Problem, Unavailable
 from coe.project.folder import ProjectFolder
-from coe.project.on_cluster import last_served, remember
+from coe.project.foreground import record_foreground
+from coe.project.on_cluster import last_served
 from coe.project.other_applications import serves_project
 from coe.project.running import without_http
 from coe.serving.app import CascadeArgs
 
-Args = TypeVar("Args")
+if TYPE_CHECKING:
+    from coe.project.classifiers.serve.deployment import Deployment
+
+Result = TypeVar("Result")
 
 
 class ProjectArgs(BaseModel):
@@ -99,7 +104,7 @@ def app(args: ProjectArgs) -> Application:
         if (entry := config_updates.find_entry("app", args)) is not None:
             if args.version is None:
                 config_updates.rebuild_with_version()
-            return config_updates.prepare_update(_build_on_head(_build_project, args), entry, _notify)
+            return config_updates.finish_build(_build_on_head(partial(_update_project, args, entry)))
 
         if (command := current_command("app")) is not None:
             _run_project(command, args)
@@ -110,42 +115,66 @@ def planned(args: PlannedArgs) -> Application:
     """Build the application of a saved plan, and upload its models to the nodes unless they already have them."""
     with _one_line_errors():
         if (entry := config_updates.find_entry("planned", args)) is not None:
-            return config_updates.prepare_update(_build_on_head(_build_plan, args), entry, _notify)
+            blueprint = _build_on_head(partial(_build_plan, args))
+            config_updates.check_entry(blueprint, entry)
+            return config_updates.finish_build(config_updates.prepare_update(blueprint, entry, _notify))
 
         if (command := current_command("planned")) is not None:
             _run_plan(command)
         return _build_plan(args).application()
 
 
-def _read_project(args: ProjectArgs) -> tuple[ProjectFolder, Blueprint]:
-    """Plan the project for the cluster, after connecting to it if necessary."""
+def _deploying(args: ProjectArgs, *, is_config: bool) -> AbstractContextManager["Deployment"]:
+    """Enter the deployment sequence, after connecting to the cluster if necessary."""
     from coe.cli.consent import ask_first
+    from coe.project.classifiers.kind import Classifiers
     from coe.project.opening import kind_of
 
     folder = _find_folder([args.project], "coe.yaml", "args.project")
     ask_first(folder)
-    project = ProjectFolder(folder)
+    kind = kind_of(ProjectFolder(folder))
+    if not isinstance(kind, Classifiers):
+        remedy = f"serve it with: {Command('up')}"
+        raise InvalidInput(Problem(str(folder / "coe.yaml"), "describes an LLM gateway", remedy=remedy))
 
     if not ray.is_initialized():  # on the command line, before Ray Serve connects
         has_cluster = _connect_or_start_ray()
         args.local = args.local or not has_cluster
 
-    kind = kind_of(project)
-    return project, kind.application(is_local=args.local, needs_nodes=not _waits_for_nodes(args), notify=_notify)
+    needs_nodes = not _waits_for_nodes(args)
+    return kind.deploying(is_local=args.local, needs_nodes=needs_nodes, is_config=is_config, notify=_notify)
+
+
+def _update_project(args: ProjectArgs, entry: ServeApplicationSchema) -> Blueprint | None:
+    """Carry out `serve deploy`, up to the result of `prepare_update`."""
+    with _deploying(args, is_config=True) as deployment:
+        _join_proxy(deployment.blueprint)
+        config_updates.check_entry(deployment.blueprint, entry)
+
+        deployment.begin()
+        blueprint = config_updates.prepare_update(deployment.blueprint, entry, _notify)
+        if blueprint is None and find_ready_plan(deployment.blueprint.args.plan.fingerprint()):
+            deployment.finish(entry.name)
+        else:
+            deployment.hand_over()
+        return blueprint
 
 
 def _build_project(args: ProjectArgs) -> Blueprint:
-    """Plan the project for a deployment that Ray Serve carries out."""
-    project, blueprint = _read_project(args)
+    """Plan the project for the user's own code, which may or may not pass the application to Ray Serve."""
+    with _deploying(args, is_config=True) as deployment:
+        _join_proxy(deployment.blueprint)
+        deployment.hand_over()
+        return deployment.blueprint
+
+
+def _join_proxy(blueprint: Blueprint) -> None:
+    """Start Ray Serve with the project's options, or check those that it runs with."""
     assert blueprint.config is not None
     if (proxy := running_proxy()) is None:
         applications.start_serve(blueprint.config)
     else:
         blueprint.check_proxy(proxy)
-
-    remember(project.cache, blueprint.args.plan)
-    record_files(project, blueprint.args.plan)
-    return blueprint
 
 
 def _build_plan(args: PlannedArgs) -> Blueprint:
@@ -166,14 +195,18 @@ def _run_project(command: RunCommand, args: ProjectArgs) -> NoReturn:
     """Carry out `serve run coe.serve:app`."""
 
     def deploy(foreground: ForegroundApplication) -> None:
-        project, blueprint = _read_project(args)
-        plan = blueprint.args.plan
-        is_ours = partial(serves_project, project, [plan, last_served(project.cache)])
-        mount = mount_for_command(command, blueprint, applications.applications(), is_ours, replace=args.replace)
-        url = foreground.deploy(blueprint, mount, wait_for_nodes=_waits_for_nodes(args))
+        with _deploying(args, is_config=False) as deployment:
+            project = deployment.packaged.source.project
+            blueprint = deployment.blueprint
 
-        remember(project.cache, plan)
-        record_files(project, plan)
+            is_ours = partial(serves_project, project, [blueprint.args.plan, last_served(project.cache)])
+            mount = mount_for_command(command, blueprint, applications.applications(), is_ours, replace=args.replace)
+            url = foreground.deploy(blueprint, mount, wait_for_nodes=_waits_for_nodes(args), begin=deployment.begin)
+
+            deployment.finish(mount.name)
+            if (command.address or default_address()) in (None, "local"):
+                record_foreground(project.cache, url)
+
         _notify_ready(mount.name, url)
 
     _run_in_foreground(command, deploy)
@@ -223,21 +256,21 @@ def _notify_ready(name: str, url: str) -> None:
     _notify(f"Application '{name}' is ready at {url}/" if url else without_http(name))
 
 
-def _build_on_head(build: Callable[[Args], Blueprint], args: Args) -> Blueprint:
+def _build_on_head(build: Callable[[], Result]) -> Result:
     """Call `build` on the head node, which has the project's folder."""
     if service.is_on_head():
-        return build(args)
+        return build()
 
-    result: Blueprint | str = ray.get(ray.remote(_result_or_message).options(**service.ON_HEAD).remote(build, args))
+    result: Result | str = ray.get(ray.remote(_result_or_message).options(**service.ON_HEAD).remote(build))
     if isinstance(result, str):
         raise Unavailable(result)
     return result
 
 
-def _result_or_message(build: Callable[[Args], Blueprint], args: Args) -> Blueprint | str:
+def _result_or_message(build: Callable[[], Result]) -> Result | str:
     """Return the message of an error instead of raising it, because Ray would add a traceback."""
     try:
-        return build(args)
+        return build()
     except CoeError as error:
         return str(error)
 

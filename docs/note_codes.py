@@ -99,6 +99,8 @@ NOTE_CODES: dict[NoteCode, str] = {
     "ledger_store_unreachable": "The ledger could not be fetched from its store.",
     "ledger_unreadable": "The ledger cannot be read.",
     "release_pinned": "A rollback has pinned the service.",
+    "record_unreachable": "The service's record cannot be read or written.",
+    "recorded_plan": "The plan is that of the clone which has the live sample.",
     "moderation_unmapped": "Some labels have no OpenAI category.",
     "moderation_may_degrade": "Moderation clients cannot see that an answer is degraded.",
     "from_earlier_release": "A warning in a result that was pickled without codes.",

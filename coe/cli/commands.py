@@ -216,11 +216,12 @@ def down(folder: Folder = HERE) -> None:
     Example:
       coe down
     """
+    from coe.project.shutdown import describe_other_service
     from coe.project.shutdown import down as end
 
     project = ProjectFolder(folder)
     with locked(project, "coe down"):
-        say("stopped" if end(project) else "nothing was running")
+        say("stopped" if end(project) else describe_other_service(project) or "nothing was running")
 
 
 def report(

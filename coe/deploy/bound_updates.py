@@ -11,8 +11,10 @@ from __future__ import annotations
 
 import uuid
 from collections.abc import Callable, Sequence
+from contextlib import AbstractContextManager, nullcontext
 from dataclasses import replace
 from functools import partial
+from typing import Protocol
 
 import ray
 from ray.serve import Application, Deployment
@@ -31,13 +33,14 @@ from coe.deploy.rolling_update import (
     update_at_once,
     update_in_steps,
 )
+from coe.deploy.served_plans import plan_of
 from coe.errors import Unavailable
 from coe.router.balancing import ROUTER
 from coe.utils.private_api import (
     BuiltApplication,
     application_being_built,
     build_app,
-    call_before_serve_run,
+    call_around_serve_run,
     keep_versions,
     replica_counts,
     with_config_overrides,
@@ -49,13 +52,47 @@ _WORKING = ("HEALTHY", "UPSCALING", "DOWNSCALING")
 Notify = Callable[[str], None]
 
 
-def bound_application(blueprint: Blueprint, prefix: str, notify: Notify) -> Application:
+class DeploymentSteps(Protocol):
+    """The steps that a bound project takes when its application is deployed."""
+
+    def submitting(self) -> AbstractContextManager[None]:
+        """Enclose the update of the cascade, after which Ray Serve gets the whole application."""
+
+    def confirm(self, application: str) -> None:
+        """Follow a `serve.run` that has succeeded."""
+
+
+_steps_by_plan: dict[str, DeploymentSteps] = {}
+"""The projects that this process has bound, by the fingerprints of their plans."""
+
+
+def bound_application(blueprint: Blueprint, prefix: str, notify: Notify, steps: DeploymentSteps) -> Application:
     """Build a cascade for the user's application, such that deploying that again updates the cascade in steps."""
     if (name := application_being_built()) is not None:
-        return _prepare_config_update(blueprint, name, prefix, notify)
+        return _prepare_config_update(blueprint, name, prefix, notify, steps)
 
-    call_before_serve_run(partial(_prepare_run, notify=notify))
+    _steps_by_plan[blueprint.args.plan.fingerprint()] = steps
+    call_around_serve_run(partial(_prepare_run, notify=notify), _confirm_run)
     return blueprint.application(is_bound=True, prefix=prefix)
+
+
+def replace_cascade(cascade: BuiltApplication, prefix: str, command: str, notify: Notify) -> None:
+    """Update a running application's cascade, and leave the user's deployments as they are."""
+    name = cascade.name
+    _update_cascade(cascade, prefix, command, notify)
+
+    kept = [key for key in deployment_statuses(name) if not _is_of_cascade(key, prefix)]
+    submit_beside(name, cascade.deployments, kept=kept)
+    service.wait_until_ready(name, "", is_partial=True, command=command)
+
+
+def _steps_of(router: Deployment) -> DeploymentSteps | None:
+    return _steps_by_plan.get(plan_of(router).fingerprint())
+
+
+def _confirm_run(application: BuiltApplication) -> None:
+    for steps in filter(None, map(_steps_of, filter(is_bound_router, application.deployments))):
+        steps.confirm(application.name)
 
 
 def _prepare_run(application: BuiltApplication, notify: Notify) -> None:
@@ -70,12 +107,16 @@ def _prepare_run(application: BuiltApplication, notify: Notify) -> None:
 
     try:
         for router in routers:
-            _update_cascade(application, prefix_of(router.name), "serve run", notify)
+            steps = _steps_of(router)
+            with nullcontext() if steps is None else steps.submitting():
+                _update_cascade(application, prefix_of(router.name), "serve run", notify)
     except Unavailable as error:
         raise RuntimeError(f"Deploying application {application.name} failed: {error}") from None  # as `serve.run` does
 
 
-def _prepare_config_update(blueprint: Blueprint, name: str, prefix: str, notify: Notify) -> Application:
+def _prepare_config_update(
+    blueprint: Blueprint, name: str, prefix: str, notify: Notify, steps: DeploymentSteps
+) -> Application:
     """Update the cascade in a config file's application, and return it in a form that restarts nothing again."""
     entry = applications.config_entries()[name]
     default_env = ray.get_runtime_context().runtime_env
@@ -86,7 +127,8 @@ def _prepare_config_update(blueprint: Blueprint, name: str, prefix: str, notify:
     after = replace(after, deployments=with_config_overrides(after.deployments, entry))
 
     try:
-        has_changed = _update_cascade(after, prefix, "serve deploy", notify)
+        with steps.submitting():
+            has_changed = _update_cascade(after, prefix, "serve deploy", notify)
     except Unavailable as error:
         raise RayServeException(str(error)) from None  # Ray Serve would retry the build after any other error
 

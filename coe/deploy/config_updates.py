@@ -75,13 +75,8 @@ def rebuild(entries: Iterable[ServeApplicationSchema]) -> NoReturn:
     raise RayServeException("This build was superseded by another.")
 
 
-def prepare_update(blueprint: Blueprint, entry: ServeApplicationSchema, log: Callable[[str], None]) -> Application:
-    """Return the application for Ray Serve to deploy, once that restarts no running replica.
-
-    Raises:
-        InvalidInput: If the project has a route prefix that the config file would silently ignore.
-        Unavailable: If a new replica does not start.
-    """
+def check_entry(blueprint: Blueprint, entry: ServeApplicationSchema) -> None:
+    """Raise `InvalidInput` if the project has a route prefix that the config file would silently ignore."""
     if "route_prefix" not in entry.model_fields_set and blueprint.route_prefix not in (None, "/"):
         prefix = blueprint.route_prefix
         rule = f"must be set, because Ray Serve does not read service.route_prefix ({prefix}) from coe.yaml"
@@ -89,8 +84,20 @@ def prepare_update(blueprint: Blueprint, entry: ServeApplicationSchema, log: Cal
         remedy += ", or `route_prefix: /` to serve it where coe 0.4.0 did"
         raise InvalidInput(Problem(f"application {entry.name}: route_prefix", rule, remedy=remedy))
 
+
+def prepare_update(blueprint: Blueprint, entry: ServeApplicationSchema, log: Callable[[str], None]) -> Blueprint | None:
+    """Return a blueprint that restarts no running replica, or None after replacing the changed replicas.
+
+    Raises:
+        Unavailable: If a new replica does not start.
+    """
     blueprint = blueprint.as_update_of(entry.name, entry.runtime_env)
-    if _restart_in_steps(blueprint, entry, log):
+    return None if _restart_in_steps(blueprint, entry, log) else blueprint
+
+
+def finish_build(blueprint: Blueprint | None) -> Application:
+    """Return the application for Ray Serve to deploy, given the result of `prepare_update`."""
+    if blueprint is None:
         # The steps have marked the application as deployed by a program, which a later config file could not delete.
         rebuild(applications.config_entries().values())
 

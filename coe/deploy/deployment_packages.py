@@ -2,7 +2,7 @@
 
 from __future__ import annotations
 
-from collections.abc import Mapping
+from collections.abc import Collection, Mapping
 from pathlib import Path
 from typing import Any
 
@@ -39,3 +39,9 @@ def shares(folder: Path, found: Contents, named: Mapping[str, object]) -> dict[s
         others = [path for path in there if path not in needed] if has_code else []
         shared[name] = Contents(tuple(sorted(files | spoken_of)), tuple(others), ())
     return shared
+
+
+def model_files(folder: Path, paths: Collection[Path], named: Mapping[str, object]) -> set[Path]:
+    """Return those of some files that the programs need, or that their code or settings mention."""
+    needed, words = _needed(folder, paths, set(_texts(list(named.values()))))
+    return needed | {path for path in paths if _is_spoken_of(path, words)}

@@ -153,8 +153,13 @@ class ForegroundApplication:
         """Set once this command is responsible for the application."""
         self._plan: Mapping[str, Any] | None = None
 
-    def deploy(self, blueprint: Blueprint, mount: Mount, *, wait_for_nodes: bool) -> str:
-        """Deploy or update the application, and return its URL when it answers. Without a proxy, the URL is empty."""
+    def deploy(
+        self, blueprint: Blueprint, mount: Mount, *, wait_for_nodes: bool, begin: Callable[[], None] = lambda: None
+    ) -> str:
+        """Deploy or update the application, and return its URL when it answers. Without a proxy, the URL is empty.
+
+        `begin` is called after all checks, just before the first change.
+        """
         assert blueprint.config is not None
         if running_proxy() is None:
             self._has_started_serve = True
@@ -168,6 +173,8 @@ class ForegroundApplication:
             *proxy.notes(proxy_of(blueprint.config)),
         ):
             self._log(note)
+
+        begin()
         stop_conflicts(mount, self._log)
 
         plan = blueprint.args.plan.model_dump(mode="json", exclude_none=True)

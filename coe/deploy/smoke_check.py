@@ -17,6 +17,7 @@ from numpy.typing import NDArray
 from ray.serve.handle import DeploymentHandle
 
 from coe.deploy.applications import quiet
+from coe.deploy.served_plans import prefix_in
 from coe.members.checks.output_changes import output_changes
 from coe.members.checks.self_check import LOW_PRECISION_TOLERANCE
 from coe.types import Placement, Plan
@@ -114,7 +115,8 @@ def _model_handles(
     replicas that call the user's own deployments are included.
     """
     placements = [p for p in plan.placements if p.api is None or (with_deployments and p.calls_deployment)]
-    handles = [(p, DeploymentHandle(p.deployment, application)) for p in placements if not p.is_overflow]
+    prefix = prefix_in(application, plan.name)
+    handles = [(p, DeploymentHandle(prefix + p.deployment, application)) for p in placements if not p.is_overflow]
     with quiet(), ExitStack() as stack:
         for _, handle in handles:
             route_in_separate_loop(handle)

@@ -6,6 +6,7 @@ import click
 import ray
 from ray import serve
 from ray.serve import Application as Application
+from ray.serve.exceptions import RayServeException
 
 from coe.cluster.nodes import living
 from coe.deploy.local_cluster import default_address
@@ -38,6 +39,15 @@ def target_address() -> str | None:
 def is_own_ray() -> bool:
     """Return whether this process is connected to a single node that it started itself."""
     return bool(ray.is_initialized()) and default_address() is None and len(living(ray.nodes())) == 1
+
+
+def is_replica() -> bool:
+    """Return whether this process is a replica of a Serve deployment."""
+    try:
+        serve.get_replica_context()
+    except RayServeException:
+        return False
+    return True
 
 
 def _serve_command() -> click.Context | None:

@@ -65,6 +65,14 @@ class Store:
         with self._system.open_output_stream(path) as file:
             file.write(content)
 
+    def get(self, name: str) -> bytes:
+        """Return a file's content, which is empty if there is no such file."""
+        try:
+            with self._system.open_input_stream(f"{self._root}/{name}") as file:
+                return bytes(file.read())
+        except FileNotFoundError:
+            return b""
+
     def fetch_sums(self, folder: Path) -> None:
         """Copy the sums and plans to a folder, unless it has them as they are."""
 

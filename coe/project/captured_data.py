@@ -11,7 +11,8 @@ from coe.errors import InvalidInput, Problem
 from coe.members import pickles
 from coe.members.captures import Capture
 from coe.members.code_pickles import stored_captures
-from coe.project.folder import Notify, ProjectFolder
+from coe.project.folder import Notify
+from coe.project.model_files import ModelFiles
 
 MAX_SHOWN = 5
 REMEDY = "compute what the code needs beforehand, such as a mean, read secrets when it runs, and save the project again"
@@ -34,7 +35,7 @@ def warn_of_captures(folder: Path, paths: Iterable[Path], stacklevel: int) -> No
             warnings.warn(message, stacklevel=stacklevel + 1)
 
 
-def check_captures(project: ProjectFolder, uploads: Iterable[Path], notify: Notify) -> None:
+def check_captures(project: ModelFiles, uploads: Iterable[Path], notify: Notify) -> None:
     """Name the data inside the model files that are about to leave this machine.
 
     Args:
@@ -68,7 +69,7 @@ def check_captures(project: ProjectFolder, uploads: Iterable[Path], notify: Noti
         raise InvalidInput(problems)
 
 
-def _withheld_reason(project: ProjectFolder, path: PurePath) -> str:
+def _withheld_reason(project: ModelFiles, path: PurePath) -> str:
     is_included = IgnoreFile(project.folder).includes(path)
     if is_included is None:
         return project.list_data().withheld_reason

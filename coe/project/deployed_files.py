@@ -40,6 +40,11 @@ def record_files(project: ProjectFolder, plan: Plan) -> None:
     write_fields(_record_path(project, plan), {"settings": _settings_digest(project), "files": states})
 
 
+def has_file_record(project: ProjectFolder, plan: Plan) -> bool:
+    """Return whether a plan was submitted from this folder."""
+    return _record_path(project, plan).exists()
+
+
 def changed_files(project: ProjectFolder, plan: Plan) -> list[str]:
     """Return the names of the files that differ from their record, or an empty list if the plan has no record."""
     try:
@@ -58,7 +63,10 @@ def changed_files(project: ProjectFolder, plan: Plan) -> list[str]:
 def outdated_notice(project: ProjectFolder, plan: Plan) -> str:
     """Return a sentence on the files that have changed since the plan was deployed, or an empty string."""
     changed = changed_files(project, plan)
-    is_pinned = any(history.served == plan.fingerprint() for history in pinned_histories(project.cache))
+    is_pinned = any(
+        history.served == plan.fingerprint() and history.pinned == history.releases[-1]
+        for history in pinned_histories(project.cache)
+    )
     if not changed or is_pinned:
         return ""
 

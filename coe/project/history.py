@@ -1,32 +1,48 @@
-"""The releases that `coe up` has deployed, with a copy of their files, so that it can roll back.
+"""The releases that have been deployed, so that `coe up` can roll back.
 
-A *release* is a plan, its certificate, and the files that were deployed with it. `.coe/releases` has one history for
-this machine and one for clusters, so that a cluster never rolls back to a local trial. Files are stored under their
-SHA-256, which keeps one copy of a model that several releases share.
+A *release* is a set of models with its certified cascade and its placement. `.coe/releases` has one history for
+this machine and one for clusters, so that a cluster never rolls back to a local trial. The second one is a part of the
+service's record (`coe.project.classifiers.service_record`).
 """
 
 from __future__ import annotations
 
-import hashlib
-import os
-import shutil
+import math
+import time
 from collections.abc import Iterator
 from contextlib import suppress
 from pathlib import Path
+from typing import Annotated
+
+from pydantic import AfterValidator, Field
 
 from coe.errors import Command, InvalidInput, Problem
-from coe.project.cache import ProjectCache, file_digest
+from coe.project.cache import ProjectCache
 from coe.report import formatting
-from coe.storage import files
 from coe.storage.permissions import private_folder
 from coe.storage.versioned import read_fields, write_fields
 from coe.types import FrozenModel
 
 RELEASES = "releases"
 """The folder in `.coe` with the histories."""
-STORE = f"{RELEASES}/files"
 MAX_RELEASES = 5
 """The length of a history, including the current release."""
+MAX_UNDONE = 50
+
+RECORD = ".deployment.json"
+SOURCES = ".sources.json"
+SAMPLES = ".data.json"
+"""Further files of a release. Only the last one has rows, so it never leaves the folder that kept it."""
+
+
+def _check_inside(name: str) -> str:
+    if Path(name).is_absolute() or ".." in Path(name).parts:
+        raise ValueError("must be a path inside the project")
+    return name
+
+
+Sha256 = Annotated[str, Field(pattern=r"^[0-9a-f]{64}$")]
+InnerPath = Annotated[str, AfterValidator(_check_inside)]
 
 
 class Release(FrozenModel):
@@ -39,17 +55,33 @@ class Release(FrozenModel):
         content: A digest of what it serves. Deploying the same content again makes no new release.
         files: The SHA-256 of each file, by its path in the project.
         executables: The files that may be executed.
+        models: A digest of its models alone. It is empty up to release 0.9.0, whose `content` had all uploads.
+        inputs: A digest of what its plan was made from, if that is known.
     """
 
     number: int
     deployed_s: float
     summary: str
     content: str
-    files: dict[str, str]
+    files: dict[InnerPath, Sha256]
     executables: tuple[str, ...] = ()
+    models: str = ""
+    inputs: str = ""
 
     def __str__(self) -> str:
         return f"release {self.number} of {formatting.moment(self.deployed_s)} ({self.summary})"
+
+
+class Submission(FrozenModel):
+    """A release that Ray Serve was left to deploy. It joins the history once it is seen running.
+
+    Attributes:
+        release: The release, or None if it could not be kept.
+        plan: The fingerprint of the plan that serves it.
+    """
+
+    release: Release | None = None
+    plan: str
 
 
 class History(FrozenModel):
@@ -61,7 +93,11 @@ class History(FrozenModel):
         last_number: The highest number so far.
         served: The fingerprint of the plan that serves the last release. It is empty from the start of an update until
             its success.
-        pinned_s: The time of a rollback, after which `coe up` deploys only the last release; None if there is no pin.
+        pinned_s: The time of a rollback, after which `coe up` deploys only one release; None if there is no pin.
+        pinned_release_s: The `deployed_s` of that release. None stands for the last one.
+        undone: The releases that rollbacks have removed, without their files.
+        submission: The latest deployment, while its outcome is unknown.
+        changed_s: The time of the last change. It increases even if the clocks of two clones differ.
     """
 
     is_local: bool
@@ -69,16 +105,124 @@ class History(FrozenModel):
     last_number: int = 0
     served: str = ""
     pinned_s: float | None = None
+    pinned_release_s: float | None = None
+    undone: tuple[Release, ...] = ()
+    submission: Submission | None = None
+    changed_s: float = 0.0
 
-    def with_release(self, release: Release) -> History:
-        """Return the history after a deployment of the project's own plan, which ends a pin."""
+    @property
+    def pinned(self) -> Release | None:
+        """The release that a rollback has pinned."""
+        if self.pinned_s is None or not self.releases:
+            return None
+        return next((r for r in self.releases if r.deployed_s == self.pinned_release_s), self.releases[-1])
+
+    @property
+    def used_files(self) -> set[str]:
+        """The SHA-256 of every file that a rollback may need."""
+        submitted = None if self.submission is None else self.submission.release
+        return {sha256 for release in (*self.releases, submitted) if release for sha256 in release.files.values()}
+
+    def is_current(self, release: Release) -> bool:
+        """Return whether a release serves the same as the last one."""
+        return bool(self.releases) and self.releases[-1].content == release.content
+
+    def changed(self, **fields: object) -> History:
+        """Return a copy with other values, which counts as newer than this one."""
+        return self.model_copy(update={**fields, "changed_s": max(time.time(), self._last_change_s + 0.001)})
+
+    def with_release(self, release: Release | None, served: str) -> History:
+        """Return the history after a successful deployment.
+
+        Args:
+            release: The release, which gets its number here. None if it could not be kept.
+            served: The fingerprint of its plan.
+        """
+        if release is None:
+            return self.changed(served="", submission=None)
+
         earlier = self.releases
-        if earlier and earlier[-1].content == release.content:
-            release = release.model_copy(update={"number": earlier[-1].number, "deployed_s": earlier[-1].deployed_s})
+        if self.is_current(release):
+            identity = {"number": earlier[-1].number, "deployed_s": earlier[-1].deployed_s}
             earlier = earlier[:-1]
+        else:
+            after_s = earlier[-1].deployed_s + 0.001 if earlier else 0.0
+            identity = {"number": self.last_number + 1, "deployed_s": max(release.deployed_s, after_s)}
 
-        releases = (*earlier, release)[-MAX_RELEASES:]
-        return History(is_local=self.is_local, releases=releases, last_number=max(self.last_number, release.number))
+        releases = [*earlier, release.model_copy(update=identity)]
+        return self._with_releases(releases).changed(served=served, submission=None)
+
+    def rolled_back_to(self, release: Release) -> History:
+        """Return the history with a pin on one of its releases. The later ones are undone."""
+        end = self.releases.index(release) + 1
+        undone = [later.model_copy(update={"files": {}, "executables": ()}) for later in self.releases[end:]]
+
+        return self.changed(
+            releases=self.releases[:end],
+            undone=(*self.undone, *undone)[-MAX_UNDONE:],
+            served="" if undone else self.served,
+            pinned_s=self.pinned_s if release == self.pinned else time.time(),
+            pinned_release_s=release.deployed_s,
+        )
+
+    def without_pin(self) -> History:
+        """Return the history after `coe up --resume`."""
+        return self.changed(pinned_s=None, pinned_release_s=None)
+
+    def find_undone(self, release: Release) -> Release | None:
+        """Return the undone release that deploying this one would bring back, whole or by its models."""
+        if self.is_current(release):
+            return None
+
+        has_kept_models = any(kept.models == release.models for kept in self.releases)
+        for undone in reversed(self.undone):
+            if undone.content == release.content or (undone.models == release.models and not has_kept_models):
+                return undone
+        return None
+
+    def shares_release_with(self, other: History) -> bool:
+        """Return whether two histories descend from one."""
+        times_s = {release.deployed_s for release in (*self.releases, *self.undone)}
+        return any(release.deployed_s in times_s for release in (*other.releases, *other.undone))
+
+    def merged(self, other: History) -> History:
+        """Combine two copies. The newer one decides, and gains the releases from before its own.
+
+        Each copy has releases of its own if a fresh clone was the first to deploy to a new cluster.
+        """
+        older, newer = sorted((self, other), key=lambda history: (history._last_change_s, history.last_number))
+        undone = {release.deployed_s: release for release in (*older.undone, *newer.undone)}
+
+        first_s = newer.releases[0].deployed_s if newer.releases else math.inf
+        earlier = [r for r in older.releases if r.deployed_s < first_s and r.deployed_s not in undone]
+        if earlier and newer.releases and earlier[-1].content == newer.releases[0].content:
+            earlier.pop()
+
+        shift = (
+            older.last_number if earlier and newer.releases and earlier[-1].number >= newer.releases[0].number else 0
+        )
+        later = [release.model_copy(update={"number": release.number + shift}) for release in newer.releases]
+
+        fields: dict[str, object] = {
+            "undone": tuple(undone[time_s] for time_s in sorted(undone))[-MAX_UNDONE:],
+            "last_number": max(older.last_number, newer.last_number + shift),
+        }
+        if not newer.releases:
+            fields |= {"pinned_s": older.pinned_s, "pinned_release_s": older.pinned_release_s}
+        return newer.model_copy(update=fields)._with_releases([*earlier, *later])
+
+    def _with_releases(self, releases: list[Release]) -> History:
+        """Keep the latest of some releases, and the pinned one."""
+        pinned_s = self.pinned_release_s if self.pinned is None else self.pinned.deployed_s
+        kept = tuple(r for r in releases if r in releases[-MAX_RELEASES:] or r.deployed_s == pinned_s)
+
+        last_number = max([self.last_number, *(release.number for release in kept)])
+        return self.model_copy(update={"releases": kept, "last_number": last_number, "pinned_release_s": pinned_s})
+
+    @property
+    def _last_change_s(self) -> float:
+        """`changed_s`, which histories of release 0.9.0 lack."""
+        return max(self.changed_s, self.pinned_s or 0.0, *(release.deployed_s for release in self.releases))
 
     def up_command(self, *options: str) -> Command:
         """Return `coe up` with some options, for the service that this history describes."""
@@ -87,11 +231,11 @@ class History(FrozenModel):
     @property
     def pin_notice(self) -> str:
         """The effect of the pin and how to end it, or an empty string."""
-        if self.pinned_s is None:
+        if self.pinned_s is None or self.pinned is None:
             return ""
         return (
             f"Since the rollback of {formatting.moment(self.pinned_s)}, the {'local ' if self.is_local else ''}service "
-            f"is pinned to release {self.releases[-1].number}, so changes to the project's models, data and plan are "
+            f"is pinned to release {self.pinned.number}, so changes to the project's models, data and plan are "
             f"not deployed. To deploy them: {self.up_command('--resume')}"
         )
 
@@ -125,7 +269,7 @@ def pinned_histories(cache: ProjectCache) -> Iterator[History]:
     for is_local in (False, True):
         with suppress(InvalidInput):
             history = read_history(cache, is_local=is_local)
-            if history.pinned_s is not None:
+            if history.pinned is not None:
                 yield history
 
 
@@ -136,63 +280,3 @@ def pin_notice(cache: ProjectCache) -> str:
 
 def _history_path(cache: ProjectCache, *, is_local: bool) -> Path:
     return cache.path(f"{RELEASES}/{'local' if is_local else 'cluster'}.json")
-
-
-# --- The files ---
-
-
-def store_file(cache: ProjectCache, source: Path) -> str:
-    """Keep a private copy of a file, and return its SHA-256. A hard link would follow edits to the original."""
-    sha256 = file_digest(source)
-    if not _is_stored(cache, sha256):
-        with source.open("rb") as original:
-            files.write_atomically(_new_path(cache, sha256), lambda copy: shutil.copyfileobj(original, copy))
-    return sha256
-
-
-def store_text(cache: ProjectCache, text: str) -> str:
-    """Keep a text as a private file, and return its SHA-256."""
-    content = text.encode()
-    sha256 = hashlib.sha256(content).hexdigest()
-    files.write_atomically(_new_path(cache, sha256), lambda file: file.write(content))
-    return sha256
-
-
-def damaged_files(cache: ProjectCache, release: Release) -> list[str]:
-    """Return the names of a release's files whose copies are missing or have changed."""
-    return [name for name, sha256 in release.files.items() if not _is_stored(cache, sha256)]
-
-
-def restore_files(cache: ProjectCache, release: Release, folder: Path) -> None:
-    """Fill an empty folder with a release's files. They are hard links where possible, so they must not be edited."""
-    for name, sha256 in release.files.items():
-        stored = cache.path(f"{STORE}/{sha256}")
-        path = private_folder((folder / name).parent) / Path(name).name
-
-        try:
-            os.link(stored, path)
-        except OSError:
-            shutil.copy(stored, path)
-        if name in release.executables:
-            path.chmod(path.stat().st_mode | 0o100)
-
-
-def delete_unused_files(cache: ProjectCache) -> None:
-    """Delete the copies that no release has. While a history cannot be read, all of them stay."""
-    with suppress(InvalidInput, OSError):
-        histories = [read_history(cache, is_local=is_local) for is_local in (False, True)]
-        used = {sha256 for history in histories for release in history.releases for sha256 in release.files.values()}
-
-        for path in cache.path(STORE).iterdir():
-            if path.name not in used:
-                path.unlink()
-
-
-def _is_stored(cache: ProjectCache, sha256: str) -> bool:
-    path = cache.path(f"{STORE}/{sha256}")
-    return path.is_file() and file_digest(path) == sha256
-
-
-def _new_path(cache: ProjectCache, sha256: str) -> Path:
-    cache.make_folder()
-    return private_folder(cache.path(STORE)) / sha256

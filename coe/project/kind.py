@@ -21,7 +21,6 @@ from coe.types import ApiPrice, Offer
 from coe.types.hardware import age_days, is_dated
 
 if TYPE_CHECKING:
-    from coe.deploy.blueprint import Blueprint
     from coe.project.consent import Actions
     from coe.project.running import RunningService
     from coe.types.billing import BillingPeriod, Export, Statement
@@ -157,10 +156,6 @@ class ProjectKind(ABC):
         del local, address, replace, notify
         remedy = "restore the earlier coe.yaml, and deploy without this option"
         raise InvalidInput(Problem(f"--{switch}", "applies to classifiers, not to an LLM gateway", remedy=remedy))
-
-    @abstractmethod
-    def application(self, *, is_local: bool, needs_nodes: bool, notify: Notify) -> Blueprint:
-        """Build the project's application for `serve run`."""
 
     @abstractmethod
     def bench(self, options: BenchOptions) -> Output:

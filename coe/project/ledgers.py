@@ -19,10 +19,12 @@ from coe.report.findings.precision import sampling_notes
 from coe.types.records import NodeSpan
 from coe.types.sums import ALL_TIME, CallSums, Period
 
-_FETCH_SCRIPT = (
-    "import pathlib, sys; from coe.ledger.archive import Store; "
-    "Store(sys.argv[1]).fetch_sums(pathlib.Path(sys.argv[2]))"
-)
+RECORD_TIMEOUT_S = 8.0
+
+_OPEN_STORE = "import pathlib, sys; from coe.ledger.archive import Store; store = Store(sys.argv[1]); "
+_FETCH_SUMS = "store.fetch_sums(pathlib.Path(sys.argv[2]))"
+_GET = "sys.stdout.buffer.write(store.get(sys.argv[2]))"
+_PUT = "store.put(sys.argv[2], sys.stdin.buffer.read())"
 
 
 class GatewayLedger(NamedTuple):
@@ -51,26 +53,42 @@ def fetch_from_store(project: ProjectFolder, folder: Path, timeout_s: float | No
 
     project.cache.make_folder()
     try:
-        if timeout_s is None or urlsplit(place).scheme in ("", "file"):
+        if timeout_s is None or _is_folder(place):
             Store(place).fetch_sums(folder / FROM_STORE)
         else:
-            _fetch_in_process(place, folder / FROM_STORE, timeout_s)
+            _run_in_process(_FETCH_SUMS, place, str(folder / FROM_STORE), timeout_s)
     except OSError as error:
         raise Unavailable(f"service.ledger.parquet: {place} cannot be read: {error}") from None
 
 
-def _fetch_in_process(place: str, folder: Path, timeout_s: float) -> None:
-    """Fetch the sums in a child process, because Arrow's retries cannot be interrupted. Raises `OSError`."""
-    command = [sys.executable, "-P", "-c", _FETCH_SCRIPT, place, str(folder)]
+def read_from_store(place: str, name: str) -> bytes:
+    """Return a small file of a store, which is empty if it is missing. Raises `OSError` or `Unavailable`."""
+    return Store(place).get(name) if _is_folder(place) else _run_in_process(_GET, place, name, RECORD_TIMEOUT_S)
+
+
+def write_to_store(place: str, name: str, content: bytes) -> None:
+    """Replace a small file of a store. Raises `OSError` or `Unavailable`."""
+    if _is_folder(place):
+        Store(place).put(name, content)
+    else:
+        _run_in_process(_PUT, place, name, RECORD_TIMEOUT_S, content)
+
+
+def _is_folder(place: str) -> bool:
+    return urlsplit(place).scheme in ("", "file")
+
+
+def _run_in_process(statement: str, place: str, argument: str, timeout_s: float, content: bytes = b"") -> bytes:
+    """Use a store in a child process, because Arrow's retries cannot be interrupted. Raises `OSError`."""
+    command = [sys.executable, "-P", "-c", _OPEN_STORE + statement, place, argument]
     try:
-        child = subprocess.run(
-            command, stdin=subprocess.DEVNULL, capture_output=True, text=True, timeout=timeout_s, check=False
-        )
+        child = subprocess.run(command, input=content, capture_output=True, timeout=timeout_s, check=False)
     except subprocess.TimeoutExpired:
         raise TimeoutError(f"it took over {timeout_s:g} s") from None
 
     if child.returncode:
-        raise OSError(child.stderr.strip().rpartition("\n")[2])
+        raise OSError(child.stderr.decode(errors="replace").strip().rpartition("\n")[2])
+    return child.stdout
 
 
 def gateway_ledger(project: ProjectFolder, folder: Path, period: Period = ALL_TIME) -> GatewayLedger:

@@ -12,7 +12,7 @@ from typing import TYPE_CHECKING, Any, Self, TypeVar, cast
 from coe.errors import InvalidInput, Problem
 from coe.members.deployment_entry import running_applications
 from coe.members.devices.assignment import restoring_threads
-from coe.project.classifiers.planned_project import deployable
+from coe.project.classifiers.deployable import missing_data, recorded_deployment
 from coe.project.classifiers.project import ClassifierProject
 from coe.project.classifiers.stages.pipeline import Stages
 from coe.project.file import FILE, ProjectFile
@@ -273,8 +273,8 @@ class Project(ClassifierProject):
 
         # Only the first call may have to make the plan, so later ones wait for no command.
         with locked(self, "Project.predict") if self._local_cascade is None else nullcontext():
-            project = deployable(self)
-            plan = project.certified_plan()
+            record = recorded_deployment(self) if missing_data(self) else None
+            plan = self.certified_plan() if record is None else record.plan
 
         if self._local_cascade is None or self._local_cascade.plan != plan:
             paid = [p.member for p in plan.placements if p.api is not None and not p.calls_deployment]
@@ -283,7 +283,7 @@ class Project(ClassifierProject):
             if (paid or live) and not (self.go_on and self.go_on(f"Send {requests} whenever predict is called?")):
                 remedy = "approve them: coe.open(folder, go_on=lambda question: True)"
                 raise InvalidInput(Problem("predict", f"would send {requests}", remedy=remedy))
-            self._local_cascade = LocalCascade(plan, self.folder, project.features)
+            self._local_cascade = LocalCascade(plan, self.folder, (record or self).features)
 
         names = self._local_cascade.predict(items)
         label_type = None if self.file.data is None else self.file.data.label_type

@@ -47,11 +47,16 @@ class ProjectData:
             return []
         return [*summary.image_paths, *_files_of(summary.path)]
 
+    @property
+    def is_live_sample(self) -> bool:
+        """Whether the rows are a sample of live queries in `.coe`."""
+        exports = (self.folder / FOLDER / EXPORTS).resolve()
+        return any(source.resolve().is_relative_to(exports) for source in self.sources)
+
     @cached_property
     def withheld_reason(self) -> str:
         """The reason that the rows are withheld from deployments, or an empty string."""
-        exports = (self.folder / FOLDER / EXPORTS).resolve()
-        if any(source.resolve().is_relative_to(exports) for source in self.sources):
+        if self.is_live_sample:
             return "the data is a sample of live queries"
 
         paths = [self.folder / self.missing] if self.missing else self.row_files

@@ -7,7 +7,6 @@ from collections import Counter
 from collections.abc import Callable, Iterator, Mapping
 from contextlib import contextmanager
 from dataclasses import replace
-from functools import partial
 from pathlib import Path
 from typing import Any
 from urllib.parse import urlsplit
@@ -25,13 +24,15 @@ from coe.errors import Command, InvalidInput, Problem
 from coe.members.checks.self_check import NO_SAMPLES, Samples
 from coe.project.captured_data import check_captures
 from coe.project.file import FILE
-from coe.project.folder import Notify, ProjectFolder, announce
+from coe.project.folder import Notify, ProjectFolder
 from coe.project.load.settings import LEDGER
+from coe.project.model_files import ModelFiles
 from coe.project.running import STATE, RunningService, Where, running
 from coe.project.shutdown import down
 from coe.storage import files
 from coe.types import Fleet, FleetNode, Offer
 from coe.types.pool import STUDENTS
+from coe.utils.progress import Announcement
 from coe.utils.release import release_id
 
 CONFIG = "serve.yaml"
@@ -158,7 +159,7 @@ def _release(project: ProjectFolder) -> str:
 
 
 def packages(
-    project: ProjectFolder,
+    project: ModelFiles,
     where: Where,
     named: Mapping[str, list[Any]],
     notify: Notify,
@@ -185,7 +186,7 @@ def packages(
     by_deployment = shares(project.folder, found, named)
     if place is not None or (where == "cluster" and not is_local):
         uploads = sorted({path for share in by_deployment.values() for path in share.travelling})
-        check_captures(project, uploads, warn or partial(announce, project))
+        check_captures(project, uploads, warn or (lambda text: project.progress(Announcement(text), 1, 1)))
 
     through_ray = place is None and where == "cluster"
     if through_ray:
@@ -208,7 +209,7 @@ def forget_packages(project: ProjectFolder, code: Mapping[str, str]) -> None:
             old.unlink()
 
 
-def travelling(project: ProjectFolder, named: list[Any], *others: str | Path) -> Contents:
+def travelling(project: ModelFiles, named: list[Any], *others: str | Path) -> Contents:
     """The files of the project that travel to other machines, without `others`."""
     used = set(re.findall(rf"{STUDENTS}/([\w.-]+)", str(named)))
     unused = (path for path in project.folder.glob(f"{STUDENTS}/*") if path.name not in used)
@@ -223,7 +224,7 @@ def travelling(project: ProjectFolder, named: list[Any], *others: str | Path) ->
     return replace(found, others=tuple(path for path in found.others if path.parts[0] != STUDENTS))
 
 
-def not_served(project: ProjectFolder) -> list[Path]:
+def not_served(project: ModelFiles) -> list[Path]:
     """Files that no model needs, so that a new price or load does not change the package; and files with keys."""
     keys = (form.get("key") for form in project.file.models.values() if isinstance(form, Mapping))
     secrets = [project.folder / key for key in keys if isinstance(key, str) and "/" in key]

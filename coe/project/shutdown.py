@@ -6,6 +6,8 @@ import logging
 from typing import TYPE_CHECKING
 
 from coe.deploy import local_cluster
+from coe.deploy.reachability import require_answer
+from coe.errors import Unavailable
 from coe.project.on_cluster import collect, delete_expired_inputs, last_served
 from coe.project.running import STATE, RunningService, running
 
@@ -53,3 +55,31 @@ def served_as(project: ProjectFolder, state: RunningService) -> str:
     from coe.project import other_applications
 
     return other_applications.own_application(project, last_served(project.cache), state)
+
+
+def describe_other_service(project: ProjectFolder) -> str:
+    """Name a service of the project that `down` leaves running, and say how to stop it. Empty if none is found."""
+    from coe.project.foreground import find_foreground
+
+    if (foreground := find_foreground(project.cache)) is not None:
+        return f"{foreground}. `coe down` leaves it running; to stop it, {foreground.how_to_stop}"
+
+    address = local_cluster.default_address()
+    if address is None or not (name := _application_on(project, address)):
+        return ""
+    return (
+        f"the application {name} on {address} is serving this project. `coe down` leaves it running, because another "
+        f"command or clone has deployed it. To stop it: python -c \"from ray import serve; serve.delete('{name}')\""
+    )
+
+
+def _application_on(project: ProjectFolder, address: str) -> str:
+    try:
+        require_answer(address)
+        from coe.deploy.connection import connected  # imports Ray
+        from coe.project.other_applications import own_application
+
+        with connected(address):
+            return own_application(project, last_served(project.cache), None)
+    except Unavailable:
+        return ""

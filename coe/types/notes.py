@@ -117,6 +117,8 @@ WarningCode = Literal[
     "ledger_store_unreachable",
     "ledger_unreadable",
     "release_pinned",
+    "record_unreachable",
+    "recorded_plan",
     "moderation_unmapped",
     "moderation_may_degrade",
     # A plain string in a pickle of an earlier release.

@@ -328,20 +328,24 @@ def application_being_built() -> str | None:
     return None if frame is None else str(frame.f_locals["name"])
 
 
-def call_before_serve_run(prepare: Callable[[Any], None]) -> None:
-    """Make `serve.run` in this process pass each `BuiltApplication` to a function before it deploys that.
+def call_around_serve_run(prepare: Callable[[Any], None], confirm: Callable[[Any], None]) -> None:
+    """Make `serve.run` in this process pass each `BuiltApplication` to `prepare`, and to `confirm` once it runs.
 
-    It replaces the function of an earlier call. Deployments for which the caller does not wait are left alone.
+    It replaces the functions of an earlier call. Deployments for which the caller does not wait are left alone.
     """
     client_class = import_module("ray.serve._private.client").ServeControllerClient
     deploy = getattr(client_class.deploy_applications, "without_coe", client_class.deploy_applications)
 
     @wraps(deploy)
     def prepare_and_deploy(client: Any, built_apps: Any, **options: Any) -> Any:
-        if options.get("wait_for_applications_running", True):
-            for application in built_apps:
-                prepare(application)
-        return deploy(client, built_apps, **options)
+        awaited = built_apps if options.get("wait_for_applications_running", True) else ()
+        for application in awaited:
+            prepare(application)
+
+        handles = deploy(client, built_apps, **options)
+        for application in awaited:
+            confirm(application)
+        return handles
 
     prepare_and_deploy.without_coe = deploy  # type: ignore[attr-defined]
     client_class.deploy_applications = prepare_and_deploy

@@ -25,11 +25,11 @@ class Api:
 
 @pytest.fixture
 def bind(monkeypatch):
-    monkeypatch.setattr(bound_updates, "call_before_serve_run", lambda _: None)
+    monkeypatch.setattr(bound_updates, "call_around_serve_run", lambda *_: None)
 
     def bind(name, prefix=""):
         blueprint = Blueprint(CascadeArgs(plan=PLAN.model_copy(update={"name": name})), AnyNode())
-        return bound_updates.bound_application(blueprint, prefix, print)
+        return bound_updates.bound_application(blueprint, prefix, print, steps=None)
 
     return bind
 

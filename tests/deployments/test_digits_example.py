@@ -13,7 +13,7 @@ import pytest
 import coe
 from benchmarks.diagram.overview import overview
 from coe.deploy.local_cluster import ClusterState, NodeProcess
-from coe.project.classifiers.serve.deployment import _planned_nodes
+from coe.project.classifiers.serve.up import _planned_nodes
 from coe.project.rollout import _lacks
 from coe.report.views.summary_text import summary_lines
 from docs import front_page

@@ -10,6 +10,7 @@ import pytest
 
 import coe
 from coe.cli.main import run
+from coe.project.classifiers.deployable import deployable
 from coe.project.classifiers.serve.serve_config import project_serve_config
 from coe.project.gateway.access_notes import access_notes
 from coe.project.gateway.config import complete_config
@@ -58,4 +59,4 @@ def test_routers_on_one_node_stay_reachable_if_access_allows_it(starter, tmp_pat
     plan = project.plan()
     plan = plan.model_copy(update={"router": plan.router.model_copy(update={"replicas": 2, "per_node": 2})})
 
-    assert project_serve_config(project, plan, "cluster", None)["http_options"]["host"] == host
+    assert project_serve_config(deployable(project), plan, "cluster", None)["http_options"]["host"] == host

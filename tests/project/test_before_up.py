@@ -20,7 +20,7 @@ from coe.deploy import applications, local_cluster, service
 from coe.deploy.local_cluster import ClusterState, NodeProcess
 from coe.errors import InvalidInput, Unavailable
 from coe.project import rollout
-from coe.project.classifiers.serve import deployment, target_nodes
+from coe.project.classifiers.serve import deployment, target_nodes, up, verification
 from coe.project.gateway import deployment as routes_deployment
 from coe.project.opening import kind_of
 from coe.project.running import STATE, RunningService
@@ -30,6 +30,7 @@ from coe.storage.files import to_yaml, write_text
 from coe.utils.release import release_id
 from tests.fleet_case import aws_plan
 from tests.project.gateway_case import project
+from tests.project.stand_in_cluster import use_head_folder
 from tests.starter_case import write_quick_starter
 
 
@@ -156,10 +157,11 @@ def test_service_listens_publicly_only_with_tokens_and_routers_off_the_head(
     monkeypatch.setattr(target_nodes, "connected_nodes", lambda _: living(nodes))
     monkeypatch.setattr(ray.util, "get_node_ip_address", lambda: "10.0.0.9")
     monkeypatch.setattr(service.Matching, "missing", lambda _: {})
-    monkeypatch.setattr(deployment, "connected", nullcontext)
+    monkeypatch.setattr(up, "connected", nullcontext)
+    use_head_folder(monkeypatch, tmp_path / ".head")
     monkeypatch.setattr(deployment, "packages", lambda *_, **__: {"router": "gcs://code.zip"})
-    monkeypatch.setattr(deployment, "faults", lambda *_: {})
-    monkeypatch.setattr(deployment, "change_to", changed_at_once)
+    monkeypatch.setattr(verification, "faults", lambda *_: {})
+    monkeypatch.setattr(up, "change_to", changed_at_once)
     monkeypatch.setattr(coe.Project, "plan", lambda _: aws_plan())
 
     def addresses() -> tuple[str, str]:
@@ -199,7 +201,8 @@ def test_error_lists_missing_and_available_nodes(tmp_path: Path, monkeypatch: py
     ]
     monkeypatch.setattr(ray, "nodes", lambda: nodes)
     monkeypatch.setattr(target_nodes, "connected_nodes", lambda _: living(nodes))
-    monkeypatch.setattr(deployment, "connected", nullcontext)
+    monkeypatch.setattr(up, "connected", nullcontext)
+    use_head_folder(monkeypatch, tmp_path / ".head")
     monkeypatch.setattr(coe.Project, "plan", lambda _: plan)
     with pytest.raises(
         Unavailable, match=r"2 x g5.xlarge \(1 A10G\).*1 V100 and 8 CPUs, which matches nothing under `machines`"
@@ -309,10 +312,11 @@ def test_failed_deployment_keeps_billing_the_previous_plan(tmp_path: Path, monke
     monkeypatch.setattr(ray.util, "get_node_ip_address", lambda: "127.0.0.1")
     monkeypatch.setattr("coe.project.classifiers.serve.target_nodes.connected_nodes", lambda _: service.living([head]))
     monkeypatch.setattr(service.Matching, "missing", lambda _: {})
-    monkeypatch.setattr(deployment, "connected", nullcontext)
+    monkeypatch.setattr(up, "connected", nullcontext)
+    use_head_folder(monkeypatch, tmp_path / ".head")
     monkeypatch.setattr(deployment, "packages", lambda *_, **__: {"router": "gcs://code.zip"})
-    monkeypatch.setattr(deployment, "faults", lambda *_: {})
-    monkeypatch.setattr(deployment, "change_to", changed_at_once)
+    monkeypatch.setattr(verification, "faults", lambda *_: {})
+    monkeypatch.setattr(up, "change_to", changed_at_once)
     monkeypatch.setattr(coe.Project, "plan", lambda _: plan)
     kind_of(coe.open(tmp_path)).up(address="127.0.0.1:6379")
     kept = {name: (tmp_path / ".coe" / name).read_text() for name in ("serve.yaml", "served-plan.yaml", "service.json")}
@@ -320,10 +324,10 @@ def test_failed_deployment_keeps_billing_the_previous_plan(tmp_path: Path, monke
     def refused(*_: object) -> None:
         raise Unavailable("no")
 
-    monkeypatch.setattr(deployment, "change_to", refused)
+    monkeypatch.setattr(up, "change_to", refused)
     monkeypatch.setattr(coe.Project, "plan", lambda _: dearer)
-    for status, is_kept in ((200, True), (0, False)):
+    for status in (200, 0):
         monkeypatch.setattr(service, "ask", lambda *_, status=status, **__: (status, ""))
         with pytest.raises(Unavailable):
             kind_of(coe.open(tmp_path)).up(address="127.0.0.1:6379")
-        assert (kept == {name: (tmp_path / ".coe" / name).read_text() for name in kept}) == is_kept
+        assert kept == {name: (tmp_path / ".coe" / name).read_text() for name in kept}

@@ -23,7 +23,7 @@ import coe
 from coe.deploy.local_cluster import free_port
 from coe.ledger.input_sample import InputSampler
 from coe.project import rollout
-from coe.project.classifiers.planned_project import deployable
+from coe.project.classifiers.deployable import deployable
 from coe.project.classifiers.scoring.inputs import ScoreOptions, ScoringProject
 from coe.project.classifiers.serve.check_samples import sample_files
 from coe.project.classifiers.serve.serve_config import file_references, project_serve_config
@@ -161,10 +161,10 @@ def publish_everything(folder, outside, monkeypatch):
     monkeypatch.setattr(rollout, "upload", upload)
     project = coe.open(folder)
     plan = project.plan()
-    samples = sample_files(project, plan, print)
+    samples = sample_files(deployable(project), plan, print)
     code = rollout.packages(project, "cluster", file_references(plan), print, samples)
 
-    served = [project_serve_config(project, plan, "cluster", code), record_schema(plan.pool.columns)]
+    served = [project_serve_config(deployable(project), plan, "cluster", code), record_schema(plan.pool.columns)]
     (outside / "served.json").write_text(json.dumps(served))
     return samples
 

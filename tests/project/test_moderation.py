@@ -10,6 +10,7 @@ import pytest
 
 import coe
 from coe.errors import InvalidInput
+from coe.project.classifiers.deployable import deployable
 from coe.project.classifiers.keys.clients import client_settings
 from coe.project.classifiers.serve.serve_config import project_serve_config
 from coe.serving.app import CascadeArgs
@@ -59,7 +60,7 @@ def test_the_map_reaches_the_service_and_changes_no_plan(tmp_path: Path, written
     plan = open_project(tmp_path, CASCADE).plan()
     project = open_project(tmp_path, f"{CASCADE}moderation: {written}")
 
-    (application,) = project_serve_config(project, project.plan(), "local", None)["applications"]
+    (application,) = project_serve_config(deployable(project), project.plan(), "local", None)["applications"]
     args = CascadeArgs.model_validate(application["args"])
 
     assert args.clients.moderation == served

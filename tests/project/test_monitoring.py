@@ -10,6 +10,7 @@ import coe
 from coe.cost.model import HOURS_PER_MONTH, SECONDS_PER_HOUR
 from coe.project.classifiers import bills
 from coe.project.classifiers.check.scaling_notes import deployment_notes
+from coe.project.classifiers.deployable import deployable
 from coe.project.classifiers.serve.local_plan import on_this_machine
 from coe.project.classifiers.serve.serve_config import project_serve_config
 from coe.report.findings.monitoring import live_plan
@@ -195,7 +196,7 @@ def test_one_line_falls_back_to_the_reference_with_its_capacity(tmp_path: Path) 
     audits = "monitoring: shadow\nservice: {audits: {tighten: true}}\n"
     project = open_project(tmp_path, f"{audits}cascade: [large]\n")
 
-    config = project_serve_config(project, project.plan(), "local", None)
+    config = project_serve_config(deployable(project), project.plan(), "local", None)
     assert "audits" not in config["applications"][0]["args"]
     assert NOT_MONITORED not in str(project.check())
     assert serve(project, 1000).figures.goodput == 1

@@ -16,6 +16,7 @@ from coe.deploy import package
 from coe.deploy.package_reuse import package_digests
 from coe.members.checks.self_check import CheckSample, sample_file
 from coe.members.devices.assignment import CPU
+from coe.project.classifiers.deployable import deployable
 from coe.project.classifiers.serve import sample_origin
 from coe.project.classifiers.serve.check_samples import sample_files
 from coe.project.classifiers.serve.serve_config import write_cluster_files
@@ -161,7 +162,7 @@ def test_copies_of_private_rows_are_private_in_folders_and_packages(tmp_path, mo
 
     _, sample = write_cluster(tmp_path)
     project = coe.open(tmp_path)
-    samples = sample_files(project, project.plan(), print)
+    samples = sample_files(deployable(project), project.plan(), print)
     [uri] = packages(project, "local", {name: [] for name in samples.by_deployment}, print, samples).values()
     with zipfile.ZipFile(uri.removeprefix("file://")) as archive:
         archived_mode = archive.getinfo(f"project/{sample_file('large')}").external_attr >> 16

@@ -1,26 +1,22 @@
 """`coe up --rollback` against a stand-in cluster, which records the configs and packages that it receives."""
 
-import contextlib
 import json
 import shutil
 import stat
 from pathlib import Path
-from types import SimpleNamespace
 
 import pytest
 import yaml
 
 import coe
 from benchmarks.classifiers.virtual_service import VirtualService, write_project
-from coe.project import history, rollout
-from coe.project.classifiers.serve import deployment, rollback
+from coe.project import history, release_files, rollout
 from coe.project.classifiers.stages.pipeline import Stages
-from coe.project.running import STATE, RunningService
-from coe.storage import files
-from coe.types import Plan
+from coe.project.running import STATE
 from tests.journeys.commands import attempt, run
 from tests.journeys.measurements import fixed_measurements
 from tests.project import test_data_stays_home as private
+from tests.project.stand_in_cluster import StandInCluster
 from tests.project.test_live_guarantee import DIFFERS, scores
 
 pytestmark = pytest.mark.slow
@@ -29,63 +25,10 @@ ADDRESS = ("--address", "head:6379")
 MODELS = "score_models.py"
 
 
-class StandInCluster:
-    """Accepts every deployment, unless `failure` is set."""
-
-    def __init__(self, folder):
-        self.folder = folder
-        self.args = {}
-        self.failure = None
-
-    @property
-    def plan(self):
-        return Plan.model_validate(self.args["plan"])
-
-    def package(self, model):
-        return next(Path(uri) for name, uri in self.args["code"].items() if name.partition("@")[0] == model)
-
-    def files(self):
-        packages = map(Path, self.args["code"].values())
-        return {path.relative_to(package).as_posix() for package in packages for path in package.rglob("*.*")}
-
-    def upload(self, package):
-        return str(shutil.copytree(package, self.folder / str(len(list(self.folder.glob("*"))))))
-
-    def change_to(self, project, config, state, _notify):
-        files.write(project.cache.path(STATE), state)
-        if self.failure is not None:
-            raise self.failure
-        self.args = config["applications"][0]["args"]
-        return state
-
-
 @pytest.fixture(autouse=True)
 def cluster(tmp_path, monkeypatch):
-    cluster = StandInCluster(tmp_path / "cluster")
-    state = RunningService(url="http://head:8000", address=ADDRESS[1], where="cluster", owns_cluster=False)
-    stand_ins = {
-        "connected": lambda _: contextlib.nullcontext(),
-        "approved_plan": lambda _, plan, __: plan,
-        "match_cluster": lambda _, plan, *__: SimpleNamespace(plan=plan, missing=list),
-        "node_notes": SimpleNamespace(assumptions=lambda _: ()),
-        "service": SimpleNamespace(routers_may_be_apart=lambda _: False),
-        "find_place": lambda *_, **__: "shop",
-        "join_serve": lambda *_, **__: None,
-        "running_envs": lambda _: {},
-        "service_of": lambda *_, **__: state,
-        "change_to": cluster.change_to,
-        "faults": lambda *_: {},
-        "self_check_alerts": lambda *_: [],
-        "_is_ready": lambda _: True,
-    }
-    for name, stand_in in stand_ins.items():
-        monkeypatch.setattr(deployment, name, stand_in)
-    monkeypatch.setattr(rollout, "upload", cluster.upload)
-    monkeypatch.setattr(rollback, "_served_fingerprint", lambda *_: cluster.plan.fingerprint())
-    monkeypatch.delenv("RAY_ADDRESS", raising=False)
-
     with fixed_measurements():
-        yield cluster
+        yield StandInCluster(tmp_path / "cluster", monkeypatch)
 
 
 @pytest.fixture(scope="module")
@@ -93,6 +36,8 @@ def checked(tmp_path_factory):
     folder = tmp_path_factory.mktemp("checked") / "shop"
     folder.mkdir()
     write_project(folder, scores(4000), DIFFERS, "")
+    with (folder / MODELS).open("a") as file:
+        file.write('NOTES = "notes.txt"\n')
     edit(folder, promise={"differs": "at most 2% from large", "p99": "5 s", "load": "5/s"})
     with fixed_measurements():
         coe.open(folder).plan()
@@ -207,6 +152,28 @@ def test_repeated_rollbacks_go_further_back_and_never_to_an_undone_release(shop,
     assert "has no earlier release on a cluster" in refusal.error
 
 
+def test_an_uploaded_file_that_no_model_mentions_makes_no_release(shop, cluster):
+    release_notes(shop, "bad")
+    (shop / "report.json").write_text("{}")
+    up(shop)
+    assert ("report.json" in cluster.files(), numbers(shop)) == (True, [1, 2])
+
+    up(shop, "--rollback")
+    assert served_notes(cluster) is None
+
+
+def test_an_upgrade_from_0_9_0_makes_no_release(shop, cluster):
+    path = shop / ".coe/releases/cluster.json"
+    stored = json.loads(path.read_text())
+    stored["releases"][0] |= {"models": "", "content": "a digest of all uploads"}
+    path.write_text(json.dumps(stored))
+    cluster.start_over()
+
+    up(shop)
+
+    assert numbers(shop) == [1]
+
+
 def test_after_a_failed_update_the_rollback_goes_to_the_last_good_release(shop, cluster):
     release_notes(shop, "good")
     (shop / "notes.txt").write_text("broken")
@@ -235,7 +202,7 @@ def test_a_plan_that_another_command_deployed_is_undone_first(shop, cluster):
     release_notes(shop, "second")
     cluster.args["plan"] = {**cluster.args["plan"], "inputs": {}}
 
-    assert "did not deploy from this folder" in up(shop, "--rollback").stderr
+    assert "is not among the kept releases" in up(shop, "--rollback").stderr
     assert served_notes(cluster) == "second"
 
 
@@ -266,6 +233,7 @@ def test_a_release_without_its_files_is_refused_and_nothing_changes(shop, cluste
     release_notes(shop, "second")
     release_notes(shop, "third")
     damage(next(path for path in (shop / ".coe/releases/files").iterdir() if path.read_text() == "second"))
+    damage(next(path for path in (cluster.head / "shop").iterdir() if path.read_text() == "second"))
 
     refusal = attempt(shop, "up", "--rollback")
 
@@ -277,7 +245,7 @@ def test_a_full_disk_does_not_stop_a_deployment(shop, cluster, monkeypatch):
     def full(*_):
         raise OSError(28, "No space left on device")
 
-    monkeypatch.setattr(history, "_new_path", full)
+    monkeypatch.setattr(release_files, "stored_path", full)
 
     assert "this release is not kept" in release_notes(shop, "second").stderr
     assert served_notes(cluster) == "second"

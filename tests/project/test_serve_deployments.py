@@ -370,7 +370,7 @@ def test_scoring_and_a_cluster_of_its_own_are_refused(planned, monkeypatch):
     with pytest.raises(InvalidInput, match="scoring jobs do not call"):
         coe.score(project.folder / "rows.csv", project.folder / "out.csv", project=project.folder)
 
-    monkeypatch.setattr("coe.project.classifiers.serve.deployment.refuse_taken_ports", lambda _: None)
+    monkeypatch.setattr("coe.project.classifiers.serve.up.refuse_taken_ports", lambda _: None)
     with pytest.raises(Unavailable, match="another Ray cluster"):
         project.up(local=True)
     assert placement_of(plan).calls_deployment

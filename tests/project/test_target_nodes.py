@@ -11,6 +11,7 @@ import coe
 from coe.cluster.labels import NODE_TYPE_LABEL
 from coe.cluster.nodes import NODE_ID_LABEL, living
 from coe.errors import Unavailable
+from coe.project.classifiers.deployable import deployable
 from coe.project.classifiers.serve import target_nodes, this_machine
 from tests.cluster.nodes_case import node
 from tests.gpu_project import write_gpu_project
@@ -36,7 +37,9 @@ def choose(tmp_path, monkeypatch):
         monkeypatch.setattr(target_nodes.service, "routers_may_be_apart", lambda _: False)
 
         project, notes = coe.open(write_gpu_project(tmp_path / "shop", **settings)), []
-        target = target_nodes.choose_target(project, is_local=is_local, needs_nodes=True, notify=notes.append)
+        target = target_nodes.choose_target(
+            deployable(project), is_local=is_local, needs_nodes=True, notify=notes.append
+        )
         return pickle.loads(pickle.dumps(target)), "\n".join(notes)
 
     return choose_on
@@ -131,11 +134,13 @@ def test_models_that_cannot_use_the_gpu_run_on_the_cpu_with_local(tmp_path, monk
 
     monkeypatch.setattr(this_machine, "loaded_on", load_without_small)
     notes = []
-    plan = this_machine.plan_for_new_nodes(project, notes.append)
+    plan = this_machine.plan_for_new_nodes(deployable(project), notes.append)
 
     assert replicas(plan) == {"small": (1, 1.0, "CPU-here"), "large": (2, 0.5, "T4")}
     assert {"small has no CUDA build", "small runs on the CPU instead of the planned 1 x 0.25 T4"} <= set(notes)
-    assert {n.node_type for n in plan.nodes} == {n.offer.node_type for n in this_machine.local_fleet(project).nodes}
+    assert {n.node_type for n in plan.nodes} == {
+        n.offer.node_type for n in this_machine.local_fleet(deployable(project)).nodes
+    }
 
 
 def test_with_a_whole_cloud_unlabeled_nodes_are_taken_for_the_planned_types(choose):

@@ -1,8 +1,6 @@
 """A project that was checked once is deployed, and predicts, where its data is absent."""
 
-import contextlib
 import shutil
-from types import SimpleNamespace
 
 import numpy as np
 import pandas as pd
@@ -13,12 +11,15 @@ import yaml
 import coe
 from coe.cluster.nodes import AnyNode
 from coe.members import code_pickles
-from coe.project.classifiers.planned_project import deployable
-from coe.project.classifiers.serve import deployment
-from coe.project.classifiers.serve.application import blueprint_for
+from coe.project.classifiers.deployable import deployable
+from coe.project.classifiers.serve import deployment, verification
+from coe.project.classifiers.serve.entrance import Entrance
 from coe.project.classifiers.serve.target_nodes import Target
+from coe.project.opening import kind_of
+from coe.storage import files
 from tests.journeys.commands import attempt
 from tests.journeys.measurements import fixed_measurements
+from tests.project.stand_in_cluster import StandInCluster
 
 pytestmark = pytest.mark.slow
 
@@ -71,8 +72,9 @@ def edit(folder, **keys):
 
 
 def build(project, notify=print):
-    project = deployable(project)
-    return blueprint_for(project, Target(project.plan(), AnyNode(), is_local=True), "local", notify)
+    source = deployable(project)
+    target = Target(source.plan, AnyNode(), is_local=True)
+    return deployment.package(source, target, Entrance("test", reads_local_files=True), notify).blueprint
 
 
 def test_predict_gives_the_same_answers(shop, node):
@@ -124,6 +126,31 @@ def test_a_plan_for_other_settings_is_not_served(node, keys, name):
         coe.open(node).bind()
 
 
+def test_binding_records_no_deployment(node):
+    coe.open(node).bind()
+
+    assert not {"served-plan.yaml", "served", "deployed", "releases"} & {
+        path.name for path in (node / ".coe").iterdir()
+    }
+
+
+def test_an_edited_price_list_or_trace_is_named(shop, tmp_path, caplog):
+    folder = shutil.copytree(shop.folder, tmp_path / "shop")
+    files.write(folder / "prices.yaml", shop.prices)
+    (folder / "load.csv").write_text("time,rps\n" + "".join(f"2026-12-01 {hour:02}:00,20\n" for hour in range(24)))
+    edit(folder, prices="prices.yaml", promise={"accuracy": "within 2% of large", "p99": "1 s", "load": "load.csv"})
+    coe.open(folder).check()
+    shutil.rmtree(folder / "saved-data")
+
+    for name, old, new in (("prices.yaml", "0.08925", "0.4"), ("load.csv", ",20", ",200")):
+        deployable(coe.open(folder))
+        assert f"{name} has changed" not in caplog.text
+
+        (folder / name).write_text((folder / name).read_text().replace(old, new))
+        deployable(coe.open(folder))
+        assert f"{name} has changed since the plan was made" in caplog.text
+
+
 def test_a_changed_model_is_not_served(node):
     (node / "saved-models/large.pkl").write_bytes(code_pickles.dumps(small))
     with pytest.raises(coe.InvalidInput, match="'large': its code or weights have changed"):
@@ -148,35 +175,22 @@ def test_a_failed_certification_withdraws_the_record(shop, tmp_path):
 
 
 @pytest.fixture
-def up(monkeypatch):
+def up(monkeypatch, tmp_path_factory):
     """Return a function that runs `coe up` against a stand-in cluster, and returns the rows sent and the notes."""
     sent = []
 
     def serve_model(_application, _plan, _model, compare):
         compare(lambda rows: sent.append(rows) or np.eye(2)[(rows[:, 0] > 0) * 1])
 
-    stand_ins = {
-        "connected": lambda _: contextlib.nullcontext(),
-        "approved_plan": lambda _, plan, __: plan,
-        "match_cluster": lambda _, plan, *__: SimpleNamespace(plan=plan, missing=list),
-        "node_notes": SimpleNamespace(assumptions=lambda _: ()),
-        "service": SimpleNamespace(routers_may_be_apart=lambda _: False),
-        "find_place": lambda *_, **__: "shop",
-        "packages": lambda *_, **__: {},
-        "reuse_packages": lambda *_: {"code": {}},
-        "self_check_alerts": lambda *_: [],
-        "faults": lambda _application, _plan, row, *_: sent.append(row) or {},
-        "with_served_model": serve_model,
-        **dict.fromkeys(["join_serve", "running_envs", "service_of", "change_to"], lambda *_, **__: None),
-    }
-    for name, stand_in in stand_ins.items():
-        monkeypatch.setattr(deployment, name, stand_in)
+    StandInCluster(tmp_path_factory.mktemp("cluster"), monkeypatch)
+    monkeypatch.setattr(verification, "faults", lambda _application, _plan, row, *_: sent.append(row) or {})
+    monkeypatch.setattr(verification, "with_served_model", serve_model)
 
     def run(folder):
         sent.clear()
         notes = []
         was_connected = ray.is_initialized()
-        deployment.up(coe.open(folder), address="cluster", notify=notes.append)
+        kind_of(coe.open(folder)).up(address="cluster", notify=notes.append)
         assert ray.is_initialized() == was_connected, "a step without a stand-in has started Ray"
         return {round(float(row[0]), 4) for rows in sent for row in rows}, "\n".join(notes)
 

@@ -16,7 +16,7 @@ from coe.cascade.evaluate import route
 from coe.cli.main import run
 from coe.errors import CannotCertify, Infeasible, InvalidInput
 from coe.project.classifiers.keys.placement_key import plan_as_yaml
-from coe.project.classifiers.serve.deployment import up
+from coe.project.classifiers.serve.up import up
 
 pytestmark = pytest.mark.slow
 

@@ -184,7 +184,9 @@ def test_the_builder_needs_tokens_if_the_proxy_calls_routers_on_other_machines(p
 
         def build(*, has_direct_ingress):
             monkeypatch.setattr("coe.deploy.service.RAY_SERVE_ENABLE_DIRECT_INGRESS", has_direct_ingress)
-            return kind_of(coe.open(project.folder)).application(is_local=False, needs_nodes=True, notify=print)
+            kind = kind_of(coe.open(project.folder))
+            with kind.deploying(is_local=False, needs_nodes=True, is_config=False, notify=print) as deployment:
+                return deployment.blueprint
 
         assert build(has_direct_ingress=False).config["http_options"]["host"] == "127.0.0.1"
         with pytest.raises(InvalidInput, match="must listen on all interfaces.*token"):

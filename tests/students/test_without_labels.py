@@ -17,6 +17,7 @@ from coe.cascade.evaluate import route
 from coe.cli.main import run
 from coe.data.dataset import content_hashes
 from coe.errors import InvalidInput
+from coe.project.classifiers.deployable import deployable
 from coe.project.classifiers.serve.serve_config import project_serve_config, write_cluster_files
 from coe.report.summarise import summarise
 from coe.report.views.html import render_html
@@ -164,7 +165,9 @@ def test_each_class_holds_for_the_references_answers(folder):
 
 def test_audits_are_on_by_default_and_can_be_turned_off(folder):
     def audits(project):
-        return project_serve_config(project, project.plan(), "local", None)["applications"][0]["args"].get("audits")
+        return project_serve_config(deployable(project), project.plan(), "local", None)["applications"][0]["args"].get(
+            "audits"
+        )
 
     project = changed(folder, "timings:", "cascade: [student-mlp, large]\ntimings:")
     assert audits(project)["usd_per_hour"] == pytest.approx(0.02 * project.plan().cost.usd_per_hour_allocation)

@@ -317,12 +317,12 @@ def test_serve_run_passes_applications_to_the_latest_function_first(monkeypatch)
     calls = []
     monkeypatch.setattr(client, "deploy_applications", lambda *_, **__: calls.append("deploy"))
 
-    api.call_before_serve_run(lambda _: calls.append("outdated"))
-    api.call_before_serve_run(calls.append)
+    api.call_around_serve_run(lambda _: calls.append("outdated"), print)
+    api.call_around_serve_run(calls.append, lambda name: calls.append(f"{name} runs"))
     client.deploy_applications(None, ["shop"], wait_for_applications_running=True)
     client.deploy_applications(None, ["step"], wait_for_applications_running=False)
 
-    assert calls == ["shop", "deploy", "deploy"]
+    assert calls == ["shop", "deploy", "shop runs", "deploy"]
     assert "client.deploy_applications(" in inspect.getsource(serve.api)
 
 

@@ -6,11 +6,14 @@ It holds the certified plan and the few settings of a service that are derived f
 from __future__ import annotations
 
 import json
+import os
+from collections.abc import Iterator
 from typing import Literal
 
-from coe.project.cache import digest
+from coe.project.cache import digest, file_digest
 from coe.project.file import ProjectFile
-from coe.types import Audits, FrozenModel, Plan, Prices
+from coe.project.folder import ProjectFolder
+from coe.types import Audits, FrozenModel, Member, Plan, Prices
 from coe.types.clients import ClientSettings
 
 RECORD_FILE = "deployment.json"
@@ -29,6 +32,7 @@ class DeploymentRecord(FrozenModel):
         clients: The settings for clients of other APIs.
         features: The names of the numeric columns, in the models' order.
         is_withheld: Whether the plan's column examples are synthetic, because the rows were withheld.
+        inputs: The digests of the files that those keys name, and of a varying load. None up to release 0.9.0.
     """
 
     kind: Literal["deployment"] = "deployment"
@@ -40,6 +44,22 @@ class DeploymentRecord(FrozenModel):
     clients: ClientSettings
     features: tuple[str, ...] = ()
     is_withheld: bool = False
+    inputs: dict[str, str] | None = None
+
+    @property
+    def members(self) -> list[Member]:
+        """The models that are deployed."""
+        names = dict.fromkeys(name for placement in self.plan.all_placements for name in placement.members)
+        return [self.plan.pool.member(name) for name in names]
+
+    def with_plan(self, plan: Plan) -> DeploymentRecord:
+        """Return a copy with another form of its plan, such as one that is fitted to a cluster."""
+        return self.model_copy(update={"plan": plan})
+
+    def renamed(self, name: str) -> DeploymentRecord:
+        """Return a copy for a project of this name. The default name is the folder's, which may differ."""
+        pool = self.plan.pool.model_copy(update={"name": name})
+        return self.with_plan(self.plan.model_copy(update={"name": name, "pool": pool}))
 
 
 def settings_digests(file: ProjectFile) -> dict[str, str]:
@@ -48,3 +68,25 @@ def settings_digests(file: ProjectFile) -> dict[str, str]:
     service = values.pop("service", {})
     values |= {f"service.{key}": service[key] for key in PLANNED_SERVICE_KEYS if key in service}
     return {key: digest(json.dumps(value))[:16] for key, value in values.items()}
+
+
+def input_digests(project: ProjectFolder) -> dict[str, str]:
+    """Return a digest of a varying load, and of each file that `coe.yaml` names besides models, data and tokens."""
+    skipped = {"name", "models", "data", "service"}
+    values = project.file.model_dump(mode="json", exclude_unset=True, exclude=skipped, warnings=False)
+
+    # The settings' own dump has only the peak of such a load.
+    load = None if project.file.promise is None else project.file.promise.varying_load
+    load_values = None if load is None else load.model_dump(mode="json", exclude_unset=True, warnings=False)
+
+    paths = {text: project.folder / os.path.expanduser(text) for text in _texts([values, load_values])}
+    digests = {text: file_digest(path) for text, path in paths.items() if os.path.isfile(path)}
+    return digests | {"promise.load": digest(json.dumps(load_values))}
+
+
+def _texts(value: object) -> Iterator[str]:
+    if isinstance(value, str):
+        yield value
+    elif isinstance(value, dict | list):
+        for inner in value.values() if isinstance(value, dict) else value:
+            yield from _texts(inner)

@@ -15,7 +15,7 @@ from typing import TYPE_CHECKING
 from coe.errors import CannotCertify, Command, GateExceeded, InvalidInput, Problem
 from coe.members.deployment_entry import running_applications
 from coe.project import consent
-from coe.project.history import pin_notice, pinned_histories
+from coe.project.history import pinned_histories
 from coe.project.kind import (
     BenchOptions,
     Output,
@@ -30,12 +30,13 @@ from coe.project.kind import (
 )
 from coe.storage import files
 from coe.types import FloatArray, Plan, Scenario
-from coe.types.notes import with_code
 
 if TYPE_CHECKING:
-    from coe.deploy.blueprint import Blueprint
+    from contextlib import AbstractContextManager
+
     from coe.project.classifiers.check.result import Check
     from coe.project.classifiers.project import ClassifierProject
+    from coe.project.classifiers.serve.deployment import Deployment
     from coe.project.folder import Notify, ProjectFolder
     from coe.project.kind import Load, WhatIf
     from coe.project.running import RunningService
@@ -207,7 +208,7 @@ class Classifiers(ProjectKind):
     def up(
         self, *, local: bool = False, address: str | None = None, replace: bool = False, notify: Notify = lambda _: None
     ) -> RunningService:
-        from coe.project.classifiers.serve.deployment import up
+        from coe.project.classifiers.serve.up import up
 
         return up(self.results, local=local, address=address, replace=replace, notify=notify)
 
@@ -220,14 +221,19 @@ class Classifiers(ProjectKind):
         replace: bool = False,
         notify: Notify = lambda _: None,
     ) -> RunningService:
-        from coe.project.classifiers.serve.deployment import up
+        from coe.project.classifiers.serve.up import up
 
         return up(self.results, local=local, address=address, replace=replace, switch=switch, notify=notify)
 
-    def application(self, *, is_local: bool, needs_nodes: bool, notify: Notify) -> Blueprint:
-        from coe.project.classifiers.serve.application import build_application
+    def deploying(
+        self, *, is_local: bool, needs_nodes: bool, is_config: bool, notify: Notify
+    ) -> AbstractContextManager[Deployment]:
+        """Enter the deployment sequence for `serve run`, or with `is_config` for `serve deploy`."""
+        from coe.project.classifiers.serve.deployment import deploying
+        from coe.project.classifiers.serve.entrance import builder_entrance
 
-        return build_application(self.results, is_local=is_local, needs_nodes=needs_nodes, notify=notify)
+        entrance = builder_entrance(self.project, is_local=is_local, needs_nodes=needs_nodes, is_config=is_config)
+        return deploying(self.results, entrance, notify)
 
     def bench(self, options: BenchOptions) -> Output:
         from coe.project.classifiers.serve.bench import bench
@@ -281,13 +287,9 @@ class Classifiers(ProjectKind):
         return Output(render_text(bill) if options.has_details else render_brief(bill), notes=notes)
 
     def estimate(self, load: Load, what_if: WhatIf, *, is_brief: bool = False) -> Check:
-        from coe.project.classifiers.live.observing import observe_service
+        from coe.project.classifiers.shared_check import check_with_record
 
-        warnings = observe_service(self.results, self.results.stages)
-        warnings += with_code("release_pinned", [pin_notice(self.project.cache)])
-
-        check = self.results.estimate(load=load, what_if=what_if, is_brief=is_brief)
-        return replace(check, notes=(*warnings, *check.notes))
+        return check_with_record(self.results, load, what_if, is_brief=is_brief)
 
     def find_plan(self, load: Load, what_if: WhatIf) -> Plan:
         return self.results.stages.plans.plan(load=load, what_if=what_if)

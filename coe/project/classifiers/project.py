@@ -10,7 +10,7 @@ from coe.data.dataset import DataSet
 from coe.errors import CannotCertify, CoeError, InvalidInput, Unavailable
 from coe.project.classifiers.check.result import Check
 from coe.project.classifiers.check.verdict import check_project
-from coe.project.classifiers.deployment_record import RECORD_FILE, DeploymentRecord, settings_digests
+from coe.project.classifiers.deployment_record import RECORD_FILE, DeploymentRecord, input_digests, settings_digests
 from coe.project.classifiers.keys.clients import client_settings
 from coe.project.classifiers.keys.monitoring import audits_of
 from coe.project.classifiers.stages.pipeline import Stages
@@ -28,7 +28,6 @@ from coe.types.tables import PredictionTable
 class ClassifierProject(ProjectFolder):
     """A project of classifiers, with the results that commands and users need from its stages."""
 
-    has_data = True
     _recorded: tuple[Plan, ProjectFile] | None = None
 
     @cached_property
@@ -190,6 +189,7 @@ class ClassifierProject(ProjectFolder):
             clients=self.client_settings(),
             features=self.features,
             is_withheld=bool(plan.pool.columns and self.list_data().withheld_reason),
+            inputs=input_digests(self),
         )
 
     def _record_plan(self, plan: Plan) -> None:

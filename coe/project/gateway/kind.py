@@ -24,7 +24,6 @@ from coe.project.kind import (
 from coe.storage import files
 
 if TYPE_CHECKING:
-    from coe.deploy.blueprint import Blueprint
     from coe.gateway.routes.report import RoutesReport
     from coe.project.folder import Notify
     from coe.project.gateway.check import GatewayCheck, Savings
@@ -97,11 +96,6 @@ class Gateway(ProjectKind):
         from coe.project.gateway.deployment import GatewayRollout
 
         return GatewayRollout(self.project, local=local, notify=notify).run(address, replace=replace)
-
-    def application(self, *, is_local: bool, needs_nodes: bool, notify: Notify) -> Blueprint:
-        del is_local, needs_nodes, notify
-        where = str(self.project.folder / FILE)
-        raise InvalidInput(Problem(where, "describes an LLM gateway", remedy=f"serve it with: {Command('up')}"))
 
     def bench(self, options: BenchOptions) -> Output:
         from coe.project.gateway.bench import bench_routes

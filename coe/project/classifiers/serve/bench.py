@@ -11,6 +11,7 @@ from coe.data.dataset import DataSet
 from coe.errors import Command, Unavailable
 from coe.project.classifiers.bills import BENCH
 from coe.project.classifiers.serve.load_test import drive, summarize_failures
+from coe.project.foreground import find_foreground
 from coe.project.on_cluster import SERVED, collect
 from coe.project.quantities import per_second
 from coe.project.running import running
@@ -43,6 +44,8 @@ def bench(
         token: A bearer token, if the service requires one.
     """
     state = running(project)
+    if url is None and state is None and (foreground := find_foreground(project.cache)) is not None:
+        url = foreground.url
     url = url or (collect(project).url if state is None else state.url)
     if not url:
         raise Unavailable(f"no running service was found; run `{Command('up')}`, or pass --url")

@@ -1,69 +1,102 @@
-"""Builds a project's cascade as a part of the user's own Ray Serve application, for `Project.bind`."""
+"""Builds a project's cascade as a part of the user's own Ray Serve application, for `Project.bind`.
+
+Binding only fits and packages the plan. The other steps follow if Ray Serve deploys the application.
+"""
 
 from __future__ import annotations
 
 import sys
-from typing import TYPE_CHECKING
+from collections.abc import Iterator
+from contextlib import ExitStack, contextmanager
+from dataclasses import dataclass, replace
 
 from coe.cluster.deployment_names import SEPARATOR
 from coe.cluster.nodes import AnyNode
 from coe.deploy.bound_updates import bound_application
 from coe.deploy.connection import connected, is_autoscaled
-from coe.deploy.deployment_access import warn_of_absent_applications
-from coe.deploy.user_application import Application, config_placeholder, is_own_ray, target_address
+from coe.deploy.user_application import Application, config_placeholder, is_own_ray, is_replica, target_address
 from coe.errors import Unavailable
 from coe.members.devices import local_hardware
-from coe.project.classifiers.planned_project import deployable
-from coe.project.classifiers.serve.application import blueprint_for, check_builder_support
-from coe.project.classifiers.serve.target_nodes import Target, choose_target
+from coe.project.classifiers.deployable import deployable
+from coe.project.classifiers.project import ClassifierProject
+from coe.project.classifiers.serve.deployment import Deployment, PackagedPlan, fit, locked_service, package, verify
+from coe.project.classifiers.serve.entrance import Entrance, builder_entrance
+from coe.project.classifiers.serve.replanned import plan_to_deploy
+from coe.project.classifiers.serve.target_nodes import Target
 from coe.project.classifiers.serve.this_machine import plan_for_new_nodes
-from coe.project.deployed_files import record_files
-from coe.project.on_cluster import remember
-from coe.project.running import Where
-
-if TYPE_CHECKING:
-    from coe.project.classifiers.project import ClassifierProject
+from coe.project.classifiers.service_record import SharedRecord, locked_record
+from coe.project.folder import locked
+from coe.utils.private_api import application_being_built
 
 
 def bind(project: ClassifierProject, *, local: bool | None, wait_for_nodes: bool, prefix_names: bool) -> Application:
     """Build the cascade for the cluster that `serve.run` will use. See `Project.bind` for the arguments."""
-    check_builder_support(project)
-    project = deployable(project)
-    project.certified_plan()  # so that `serve build` fails if the project cannot be deployed
-
-    prefix = project.name + SEPARATOR if prefix_names else ""
-    if (placeholder := config_placeholder(prefix)) is not None:
-        return placeholder
-
     address = target_address()
-    if address is None and local is False:
-        raise Unavailable("no Ray cluster is running here; call ray.init(address=...) before bind, or set RAY_ADDRESS")
-    if address is None:
-        return _bind_to(project, _target_before_ray_starts(project), prefix)
+    entrance = builder_entrance(
+        project,
+        is_local=address is None or (is_own_ray() if local is None else local),
+        needs_nodes=not (wait_for_nodes or is_autoscaled()),
+        is_config=application_being_built() is not None,
+    )
+    prefix = project.name + SEPARATOR if prefix_names else ""
+    entrance = replace(entrance, reads_local_files=True, has_http=False)
 
-    is_local = is_own_ray() if local is None else local
-    needs_nodes = not (wait_for_nodes or is_autoscaled())
-    with connected(address):
-        target = choose_target(project, is_local=is_local, needs_nodes=needs_nodes, notify=_notify)
-        warn_of_absent_applications(target.plan, _notify)
-        return _bind_to(project, target, prefix)
+    with locked(project, "Project.bind"):
+        if (placeholder := config_placeholder(prefix)) is not None:
+            deployable(project)  # so that `serve build` fails if the project cannot be deployed
+            return placeholder
+
+        if address is not None:
+            packaged = _package_for_cluster(project, entrance, address)
+        elif local is False:
+            remedy = "call ray.init(address=...) before bind, or set RAY_ADDRESS"
+            raise Unavailable(f"no Ray cluster is running here; {remedy}")
+        else:
+            packaged = _package_before_ray_starts(project, entrance)
+
+    return bound_application(packaged.blueprint, prefix, _notify, _BoundDeployment(packaged))
 
 
-def _target_before_ray_starts(project: ClassifierProject) -> Target:
-    """Return the single node that `serve.run` is about to start."""
+def _package_for_cluster(project: ClassifierProject, entrance: Entrance, address: str) -> PackagedPlan:
+    with connected(address), ExitStack() as stack:
+        record = SharedRecord(project)
+        if not entrance.is_local and not is_replica():  # the user's replicas import the application, but deploy nothing
+            record = stack.enter_context(locked_record(project, "Project.bind", _notify, waits=False))
+
+        source = plan_to_deploy(project, entrance, record, _notify)
+        return package(source, fit(source, entrance, _notify), entrance, _notify)
+
+
+def _package_before_ray_starts(project: ClassifierProject, entrance: Entrance) -> PackagedPlan:
+    """Package the plan for the single node that `serve.run` is about to start."""
+    source = deployable(project)
     if len(local_hardware.hardware().gpus) > 1:
         raise Unavailable("this machine has several GPU types, which need one Ray node each; start them before bind")
 
-    plan = plan_for_new_nodes(project, _notify).model_copy(update={"standbys": ()})
-    return Target(plan, AnyNode(), is_local=True)
+    plan = plan_for_new_nodes(source, _notify).model_copy(update={"standbys": ()})
+    return package(source, Target(plan, AnyNode(), is_local=True), entrance, _notify)
 
 
-def _bind_to(project: ClassifierProject, target: Target, prefix: str) -> Application:
-    code_place: Where = "local" if target.is_local else "cluster"
-    blueprint = blueprint_for(project, target, code_place, _notify, has_http=False)
-    remember(project.cache, target.plan)
-    record_files(project, target.plan)
-    return bound_application(blueprint, prefix, _notify)
+@dataclass(frozen=True)
+class _BoundDeployment:
+    """The `DeploymentSteps` of a bound cascade.
+
+    No lock is held while Ray Serve starts the user's replicas, because they bind the project again.
+    """
+
+    packaged: PackagedPlan
+
+    @contextmanager
+    def submitting(self) -> Iterator[None]:
+        with locked_service(self.packaged.source.project, self.packaged.entrance, _notify) as record:
+            deployment = Deployment(self.packaged, record, _notify)
+            deployment.begin()
+            yield
+            deployment.hand_over()
+
+    def confirm(self, application: str) -> None:
+        with locked_service(self.packaged.source.project, self.packaged.entrance, _notify):  # records the release
+            verify(self.packaged, application, _notify)
 
 
 def _notify(text: str) -> None:

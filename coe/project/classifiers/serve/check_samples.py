@@ -3,9 +3,10 @@
 from __future__ import annotations
 
 import math
-from collections.abc import Iterator
+from collections.abc import Iterator, Mapping, Sequence
 from contextlib import closing
 from dataclasses import replace
+from pathlib import Path
 from typing import TYPE_CHECKING
 
 import numpy as np
@@ -22,10 +23,11 @@ from coe.members.checks.self_check import NO_SAMPLES, CheckSample, Origin, Sampl
 from coe.members.checks.staleness import ROUNDING, asked_again
 from coe.members.checks.synthetic_rows import synthetic_rows
 from coe.project.cache import digest
+from coe.project.classifiers.deployable import Deployable
 from coe.project.classifiers.serve.sample_origin import choose_origin
 from coe.project.folder import Notify
 from coe.storage import files
-from coe.types import IntArray, Member, Plan, Pool
+from coe.types import IntArray, Member, Placement, Plan, Pool
 from coe.types.pool import SERVER_RUNNER
 from coe.types.tables import PredictionTable
 
@@ -43,9 +45,9 @@ NOT_LOCAL = ("openai", "endpoint", "table", "deployment")
 """Runners whose outputs are not computed on the node."""
 
 
-def sample_files(project: ClassifierProject, plan: Plan, notify: Notify) -> Samples:
+def sample_files(source: Deployable, plan: Plan, notify: Notify) -> Samples:
     """Return the self-check's files, and tell the user whether they contain data."""
-    settings = project.file.service
+    settings = source.file.service
     placements = [p for p in plan.placements if _can_check_itself(plan.pool.member(p.member))]
     if not settings.self_check or not placements:
         return NO_SAMPLES
@@ -53,8 +55,12 @@ def sample_files(project: ClassifierProject, plan: Plan, notify: Notify) -> Samp
         notify("self-check: skipped, because service.code names a folder in your own image")
         return NO_SAMPLES
 
-    origin, reason = choose_origin(project)
-    texts = {name: _cached_sample(project, plan.pool, name, origin) for p in placements for name in p.members}
+    origin, reason = choose_origin(source)
+    kept = source.kept_samples
+    if kept is not None and (kept.origin == "synthetic" or origin != "synthetic"):
+        return _by_deployment(placements, kept.texts, "synthetic" if kept.origin == "synthetic" else origin)
+
+    texts = {name: _cached_sample(source, plan.pool, name, origin) for p in placements for name in p.members}
 
     if origin == "synthetic":
         notify(f"self-check: uses synthetic inputs, because {reason}")
@@ -69,8 +75,13 @@ def sample_files(project: ClassifierProject, plan: Plan, notify: Notify) -> Samp
         also = ", and those that reject synthetic inputs" if origin == "synthetic" else ""
         notify(f"self-check: skipped for nondeterministic models{also}: {', '.join(skipped)}")
 
-    samples = {p.deployment: {sample_file(name): texts[name] for name in p.members if texts[name]} for p in placements}
-    return Samples(samples, origin)
+    return _by_deployment(placements, {sample_file(name): text for name, text in texts.items() if text}, origin)
+
+
+def _by_deployment(placements: Sequence[Placement], texts: Mapping[str, str], origin: Origin) -> Samples:
+    """Give each deployment the files of its models."""
+    paths = {placement.deployment: map(sample_file, placement.members) for placement in placements}
+    return Samples({name: {path: texts[path] for path in paths[name] if path in texts} for name in paths}, origin)
 
 
 def _can_check_itself(member: Member) -> bool:
@@ -78,19 +89,22 @@ def _can_check_itself(member: Member) -> bool:
     return bool(member.logged) if member.runner == SERVER_RUNNER else member.runner not in NOT_LOCAL
 
 
-def _cached_sample(project: ClassifierProject, pool: Pool, name: str, origin: Origin) -> str:
+def _cached_sample(source: Deployable, pool: Pool, name: str, origin: Origin) -> str:
     """Return a model's sample as JSON, or an empty string if it cannot have one. `pool` is the plan's."""
     member = pool.member(name)
 
     def compute() -> str:
-        sample = _synthetic_sample(project, pool, member) if origin == "synthetic" else _data_sample(project, member)
+        if origin == "synthetic" or source.results is None:
+            sample = _synthetic_sample(source, pool, member)
+        else:
+            sample = _data_sample(source.results, member)
         return "" if sample is None else replace(sample, origin=origin).to_json()
 
     inputs = {"model": member.sha256 or "", "origin": origin, "rows": "by class", "examples": digest(pool.columns)}
-    if project.has_data:
-        inputs["data"] = project.stages.students.data_fingerprint
-        inputs["outputs"] = project.predictions().fingerprint([member.name])
-    return project.cache.get(
+    if source.results is not None:
+        inputs["data"] = source.results.stages.students.data_fingerprint
+        inputs["outputs"] = source.results.predictions().fingerprint([member.name])
+    return source.cache.get(
         sample_file(member.name),
         inputs,
         compute=compute,
@@ -99,7 +113,7 @@ def _cached_sample(project: ClassifierProject, pool: Pool, name: str, origin: Or
     )
 
 
-def _synthetic_sample(project: ClassifierProject, pool: Pool, member: Member) -> CheckSample | None:
+def _synthetic_sample(source: Deployable, pool: Pool, member: Member) -> CheckSample | None:
     """Return the model's outputs on this machine, or None if it is nondeterministic or rejects the inputs."""
     if member.logged:
         return None
@@ -108,7 +122,7 @@ def _synthetic_sample(project: ClassifierProject, pool: Pool, member: Member) ->
     rows = synthetic_rows(pool, min(MAX_ROWS, max(1, MAX_BYTES // row_bytes)))
 
     try:
-        return _run_twice(project, project.pool if project.has_data else pool, member, rows)
+        return _run_twice(source.folder, source.results.pool if source.results else pool, member, rows)
     except _ModelError:
         return None
 
@@ -120,7 +134,7 @@ def _data_sample(project: ClassifierProject, member: Member) -> CheckSample | No
         return certified
 
     try:
-        alone = _run_twice(project, project.pool, member, certified.rows)
+        alone = _run_twice(project.folder, project.pool, member, certified.rows)
     except _ModelError:  # a model that fails on a single row fails in service too, and its replicas report that
         return certified
     if alone is None:
@@ -143,9 +157,9 @@ class _ModelError(Exception):
     """A loaded model raised an error."""
 
 
-def _run_twice(project: ClassifierProject, pool: Pool, member: Member, rows: Batch) -> CheckSample | None:
+def _run_twice(folder: Path, pool: Pool, member: Member, rows: Batch) -> CheckSample | None:
     """Return the model's outputs for each row alone, or None if a second run gives others."""
-    with closing(make_runner(member, pool, project.folder)) as runner:
+    with closing(make_runner(member, pool, folder)) as runner:
         runner.load()
         try:
             probs, answers = zip(*predict_each(runner.ask, rows), strict=True)

@@ -1,339 +1,275 @@
-"""`coe up` for classifiers: deploys a project's plan and waits until the service answers.
+"""The one sequence that deploys a project of classifiers: fit, package, submit, verify, record.
 
-Nothing is rented. The plan is deployed to an existing Ray cluster, and an error names any planned nodes that the
-cluster lacks. With `local`, every model runs on this machine, and the costs are estimates for the planned nodes.
+`coe up`, `serve run`, `serve deploy` and `Project.bind` each get a `Deployment`, and submit it in their own way:
+
+    with deploying(project, entrance, notify) as deployment:    # locks the service, fits and packages
+        deployment.begin()
+        ...                                                     # submits `deployment.blueprint`
+        deployment.finish(application)                          # verifies and records
+
+If Ray Serve deploys only after the entrance has returned, it calls `hand_over` instead of `finish`. The next command
+then records the release if it finds it running. This is the only module that records a deployment.
 """
 
 from __future__ import annotations
 
-import os
-import shlex
-from collections.abc import Iterator, Mapping
-from typing import TYPE_CHECKING, Any
+import logging
+from collections.abc import Iterator
+from contextlib import ExitStack, contextmanager
+from dataclasses import dataclass
+from functools import cached_property
 
-from coe.cluster import node_notes
-from coe.cost import machines
 from coe.deploy import service
-from coe.deploy.build import header
-from coe.deploy.connection import connected
-from coe.deploy.deployment_access import absent_applications
-from coe.deploy.package_reuse import reuse_packages, running_envs
-from coe.deploy.smoke_check import faults, self_check_alerts, with_served_model
-from coe.errors import Command, InvalidInput, Unavailable
-from coe.members.base import make_runner
-from coe.members.checks.self_check import Samples, sample_file
-from coe.members.checks.synthetic_rows import synthetic_rows
-from coe.members.deployment_entry import running_applications
+from coe.deploy.blueprint import Blueprint
+from coe.deploy.deployment_access import absent_applications, warn_of_absent_applications
+from coe.deploy.served_plans import find_ready_plan, wait_for_outcome
+from coe.errors import Unavailable
+from coe.members.checks.self_check import Samples
+from coe.members.code import unload_modules
 from coe.project.classifiers.check.plan_text import plan_summary
+from coe.project.classifiers.deployable import Deployable
+from coe.project.classifiers.project import ClassifierProject
 from coe.project.classifiers.serve.check_samples import sample_files
-from coe.project.classifiers.serve.kept_release import KeptProject
-from coe.project.classifiers.serve.replanned import approved_plan
-from coe.project.classifiers.serve.rollback import recording_release, release_to_deploy
+from coe.project.classifiers.serve.entrance import Entrance
+from coe.project.classifiers.serve.kept_release import try_to_keep, with_current_digests
+from coe.project.classifiers.serve.replanned import plan_to_deploy, served_plan
 from coe.project.classifiers.serve.serve_config import (
     file_references,
     fleet_notes,
     project_digests,
     project_serve_config,
 )
-from coe.project.classifiers.serve.target_nodes import match_cluster, replanning_advice
-from coe.project.classifiers.serve.this_machine import local_fleet, plan_for_new_nodes, stop_nodes_with_other_gpus
+from coe.project.classifiers.serve.target_nodes import Target, choose_target
 from coe.project.classifiers.serve.upgrade_notes import upgrade_notes
-from coe.project.deployed_files import record_files
-from coe.project.file import FILE
-from coe.project.folder import Notify
-from coe.project.kind import Switch
-from coe.project.on_cluster import SERVED, last_served, remember
-from coe.project.other_applications import find_place
-from coe.project.rollout import (
-    CONFIG,
-    change_to,
-    cluster_here,
-    environment,
-    forget_packages,
-    missing_nodes_remedy,
-    no_cluster,
-    packages,
-    refuse_taken_ports,
-    service_of,
-)
-from coe.project.running import STATE, RunningService, Where, running
-from coe.project.shared_serve import join_serve
-from coe.storage import files
-from coe.types import Fleet, Plan
-from coe.web.tokens import TokenList
+from coe.project.classifiers.serve.verification import verify_service
+from coe.project.classifiers.service_record import SharedRecord, locked_record
+from coe.project.deployed_files import has_file_record, record_files
+from coe.project.folder import Notify, ProjectFolder, locked
+from coe.project.history import History, Release, Submission, read_history, write_history
+from coe.project.on_cluster import remember
+from coe.project.release_files import delete_unused_files
+from coe.project.rollout import packages
+from coe.project.running import Where
+from coe.serving.app import CascadeArgs
 
-if TYPE_CHECKING:
-    from coe.project.classifiers.project import ClassifierProject
+log = logging.getLogger("coe")
 
 
-def up(
-    project: ClassifierProject,
-    *,
-    local: bool = False,
-    address: str | None = None,
-    replace: bool = False,
-    switch: Switch | None = None,
-    notify: Notify = lambda _: None,
-) -> RunningService:
-    """Update the plan, deploy it, and return once the service answers. It is safe to call this repeatedly.
+@dataclass(frozen=True)
+class PackagedPlan:
+    """A plan that is fitted to its nodes, and whose files they can read. Nothing of it is recorded yet."""
+
+    source: Deployable
+    entrance: Entrance
+    target: Target
+    samples: Samples
+    blueprint: Blueprint
+
+
+@contextmanager
+def deploying(project: ClassifierProject, entrance: Entrance, notify: Notify) -> Iterator[Deployment]:
+    """Lock the service on the connected cluster, and prepare the deployment of the project's own plan."""
+    unload_modules(project.folder)  # after `serve run --reload`, this process may have the previous version
+
+    with locked_service(project, entrance, notify) as record:
+        source = plan_to_deploy(project, entrance, record, notify)
+        yield Deployment(package(source, fit(source, entrance, notify), entrance, notify), record, notify)
+
+
+@contextmanager
+def locked_service(project: ProjectFolder, entrance: Entrance, notify: Notify) -> Iterator[SharedRecord]:
+    """Wait for other deployments, and bring the history up to date. That of this machine is not shared."""
+    with ExitStack() as stack:
+        stack.enter_context(locked(project, entrance.command))
+        stack.callback(delete_unused_files, project.cache)
+
+        record = SharedRecord(project)
+        if not entrance.is_local:
+            record = stack.enter_context(locked_record(project, entrance.command, notify))
+
+        with _checking(entrance, notify):
+            _settle_submission(project, entrance, notify)
+        yield record
+
+
+def fit(source: Deployable, entrance: Entrance, notify: Notify) -> Target:
+    """Fit a plan to the connected cluster's nodes, or raise `Unavailable` if they cannot run it."""
+    target = choose_target(
+        source, is_local=entrance.is_local, needs_nodes=entrance.needs_nodes, notify=notify, remedy=entrance.node_remedy
+    )
+
+    if not entrance.is_strict:
+        warn_of_absent_applications(target.plan, notify)
+    elif absent := list(absent_applications(target.plan)):
+        raise Unavailable("\n".join(absent))
+    return target
+
+
+def package(source: Deployable, target: Target, entrance: Entrance, notify: Notify) -> PackagedPlan:
+    """Put a plan's files where its nodes can read them, and build its Serve config."""
+    plan = target.plan
+    settings = source.file.service
+    where: Where = "local" if target.is_local else "cluster"
+    code_place: Where = "local" if target.is_local and entrance.reads_local_files else "cluster"
+
+    notify(plan_summary(plan, served_plan(source.project)))
+    for note in fleet_notes(source, plan):
+        notify(note)
+
+    samples = sample_files(source, plan, notify)
+    with upgrade_notes(source.project, plan, notify):
+        references = file_references(plan, settings.access.tokens)
+        code = packages(source, code_place, references, notify, samples, warn=notify, is_local=target.is_local)
+
+    is_apart = target.may_be_apart and (entrance.assumes_direct_ingress or service.has_direct_ingress())
+    config = project_serve_config(source, plan, where, code, is_apart=is_apart, has_http=entrance.has_http)
+    blueprint = Blueprint(
+        args=CascadeArgs.model_validate(config["applications"][0]["args"]),
+        places=target.places,
+        digests=project_digests(source, plan, code_place, samples),
+        config=config,
+        name=source.file.name,
+        route_prefix=settings.route_prefix if "route_prefix" in settings.model_fields_set else None,
+    )
+    return PackagedPlan(source, entrance, target, samples, blueprint)
+
+
+class Deployment:
+    """The steps around the submission of a packaged plan. The caller holds `locked_service`.
 
     Args:
-        project: The project to serve.
-        local: Run every model on this machine. Without an address, a service that already runs this way stays here.
-        address: The Ray cluster's address. Defaults to `RAY_ADDRESS`.
-        replace: Stop other applications that have this one's name or route prefix.
-        switch: Roll back to the previous release, or end the pin of a rollback. Without an address, either one
-            applies to the running service.
-        notify: Receives progress messages.
-
-    Raises:
-        InvalidInput: There is no previous release, or something that it needs is gone.
-        Unavailable: There is no cluster, or it lacks nodes that the plan needs.
+        packaged: The plan.
+        record: The service's record.
+        notify: Receives progress messages and warnings.
+        restored: The kept release that the plan comes from, in a rollback or under a pin.
     """
-    address = address or os.environ.get("RAY_ADDRESS")
-    state = running(project)
-    is_running_here = state is not None and state.where == "local"
-    is_local = local or _has_machines_here(project) or (address is None and is_running_here)
-    if switch is not None and address is None and state is not None:
-        address = state.address
 
-    with release_to_deploy(project, switch, notify, is_local=is_local, address=address) as release:
-        if is_local:
-            where: Where = "simulated" if release.file.machines == (machines.LAPTOP,) else "local"
-            return _deploy_here(release, where, replace=replace, notify=notify)
+    def __init__(
+        self, packaged: PackagedPlan, record: SharedRecord, notify: Notify, restored: Release | None = None
+    ) -> None:
+        self.packaged = packaged
+        self.blueprint = packaged.blueprint
+        self._project = packaged.source.project
+        self._entrance = packaged.entrance
+        self._plan = packaged.target.plan
+        self._record = record
+        self._notify = notify
+        self._restored = restored
 
-        plan = release.plan()
-        if address is None:
-            raise Unavailable(no_cluster({node.node_type: node.count for node in plan.nodes}))
-        return _deploy(release, plan, address, "cluster", owns_cluster=False, replace=replace, notify=notify)
+    @cached_property
+    def _release(self) -> Release | None:
+        """The release, whose files are kept when this is first read. None if they cannot be."""
+        source = self.packaged.source
+        planned = source.plan if self._entrance.is_local else self._plan  # a rollback fits it to this machine again
+        return try_to_keep(source, planned, self.packaged.samples, self._notify, self._restored)
 
+    def begin(self) -> None:
+        """Keep the release's files, and note that the service is about to change.
 
-def _has_machines_here(project: ClassifierProject) -> bool:
-    return project.file.machines == (machines.LAPTOP,) or machines.is_here(project.file.machines)
+        A rollback is recorded now. If it is interrupted, repeating it therefore goes to the same release.
+        """
+        with _checking(self._entrance, self._notify):
+            history = self._read_history()
+            if self._restored is not None:
+                history = history.rolled_back_to(self._restored)
+            else:
+                history = with_current_digests(history, self.packaged.source)
+                self._warn_of_rollback(history)
 
+            is_repeated = self._release is not None and history.is_current(self._release)
+            write_history(self._project.cache, history.changed(served=history.served if is_repeated else ""))
+            self._record.publish()
 
-def _deploy_here(project: ClassifierProject, where: Where, *, replace: bool, notify: Notify) -> RunningService:
-    """Deploy to a cluster on this machine, and start that cluster if it is not running."""
-    refuse_taken_ports(project)
-    plan = project.plan() if where == "simulated" else plan_for_new_nodes(project, notify)
-    _check_prerequisites(project, plan, where)
+    def finish(self, application: str) -> None:
+        """Verify the service, which now runs the plan, and make that the current release."""
+        self._record_files()
+        remember(self._project.cache, self._plan)  # it is billed even if it fails the test
+        verify(self.packaged, application, self._notify)
 
-    fleet = _planned_nodes(plan) if where == "simulated" else local_fleet(project)
-    if where == "local":
-        stop_nodes_with_other_gpus(project, fleet, notify)
+        with _checking(self._entrance, self._notify):
+            history = self._read_history()
+            if self._entrance.ends_pin:
+                history = history.without_pin()
 
-    with cluster_here(project, fleet, notify) as address:
-        return _deploy(project, plan, address, where, owns_cluster=True, replace=replace, notify=notify)
+            self._share_release()
+            _record_release(self._project, history, self._release, self._plan.fingerprint(), self._notify)
 
+    def hand_over(self) -> None:
+        """Leave the plan to Ray Serve. It becomes a release when a command finds it running."""
+        self._record_files()
 
-def _deploy(
-    project: ClassifierProject,
-    plan: Plan,
-    address: str,
-    where: Where,
-    *,
-    owns_cluster: bool,
-    replace: bool,
-    notify: Notify,
-) -> RunningService:
-    """Deploy a plan to the cluster at `address`, and return once the service answers."""
-    with connected(address):
-        # Match the plan to the cluster's nodes.
-        plan = approved_plan(project, plan, notify) if where == "cluster" and project.has_data else plan
-        matching = match_cluster(project, plan, notify) if where == "cluster" else service.matching(plan)
-        plan = matching.plan
-        if matching.missing():
-            raise Unavailable(f"{node_notes.shortage(matching)} {missing_nodes_remedy()}.{replanning_advice(matching)}")
-        if where == "cluster":
-            for note in node_notes.assumptions(matching):
-                notify(note)
+        with _checking(self._entrance, self._notify):
+            self._share_release()
+            submission = Submission(release=self._release, plan=self._plan.fingerprint())
+            write_history(self._project.cache, self._read_history().changed(submission=submission))
 
-        if absent := list(absent_applications(plan)):
-            raise Unavailable("\n".join(absent))
+    def _warn_of_rollback(self, history: History) -> None:
+        if history.pinned is not None and not self._entrance.ends_pin:
+            self._notify(
+                "warning: this deploys the project's plan, not the release that `coe up --rollback` has pinned. "
+                f"`{history.up_command()}` returns to release {history.pinned.number} until the pin is ended: "
+                f"{history.up_command('--resume')}"
+            )
 
-        # Upload the code and build the Serve config.
-        name = find_place(project, address, plan, running(project), replace=replace, log=notify)
-        samples = _choose_samples(project, plan, notify)
-        with upgrade_notes(project, plan, notify):
-            references = file_references(plan, project.file.service.access.tokens)
-            code = packages(project, where, references, notify, samples, warn=notify)
-        previous_plan = _served_plan(project, address)
-        is_apart = service.routers_may_be_apart(matching)
-        config = project_serve_config(project, plan, where, code, name=name, is_apart=is_apart)
-        config["applications"][0]["runtime_env"] = environment()
-        join_serve(project, config, address, replace=replace, notify=notify)
-        notify(plan_summary(plan, previous_plan))
-        for note in fleet_notes(project, plan):
-            notify(note)
+        if self._release is not None and (undone := history.find_undone(self._release)) is not None:
+            # Python callers get no notes, but must learn of this.
+            log.warning("this brings back the models of %s, which a rollback has undone", undone)
 
-        # Unchanged deployments keep the packages that they are running from.
-        args = config["applications"][0]["args"]
-        args |= reuse_packages(plan, code, project_digests(project, plan, where, samples), running_envs(name))
+    def _record_files(self) -> None:
+        if self._restored is None:
+            record_files(self._project, self._plan)
 
-        with recording_release(project, plan, where, samples, notify):
-            state = service_of(config, address, where, owns_cluster=owns_cluster)
-            state = _roll_out(project, plan, config, state, notify, has_previous=previous_plan is not None)
+    def _share_release(self) -> None:
+        if self._release is not None:
+            self._record.share_release(self._release)
 
-            forget_packages(project, args["code"])
-            if not isinstance(project, KeptProject):
-                record_files(project, plan)
-            _test_service(project, plan, name, where, samples, notify)
-    return state
+    def _read_history(self) -> History:
+        return read_history(self._project.cache, is_local=self._entrance.is_local)
 
 
-def _choose_samples(project: ClassifierProject, plan: Plan, notify: Notify) -> Samples:
-    if isinstance(project, KeptProject):
-        return project.check_samples(plan, notify)
-    return sample_files(project, plan, notify)
+def verify(packaged: PackagedPlan, application: str, notify: Notify) -> None:
+    """Query the deployed models. Only a strict entrance raises `Unavailable` if they fail."""
+    with _checking(packaged.entrance, notify):
+        verify_service(packaged.source, packaged.target, packaged.samples, application, notify)
 
 
-def _roll_out(
-    project: ClassifierProject,
-    plan: Plan,
-    config: Mapping[str, Any],
-    state: RunningService,
-    notify: Notify,
-    *,
-    has_previous: bool,
-) -> RunningService:
-    """Record a deployment and roll it out. The previous record is restored if its plan keeps serving."""
-    cache = project.cache
-    code = config["applications"][0]["args"]["code"]
-    comment = "".join(f"# {line}\n" for line in [*header(plan).splitlines(), *_portability_notes(code)])
+def _settle_submission(project: ProjectFolder, entrance: Entrance, notify: Notify) -> None:
+    """Record the release that was handed over to Ray Serve if it is running, and forget it otherwise."""
+    history = read_history(project.cache, is_local=entrance.is_local)
+    submission = history.submission
+    if submission is None:
+        return
 
-    backup = {file: cache.path(file).read_bytes() for file in (CONFIG, SERVED, STATE)} if has_previous else {}
-    files.write_text(cache.path(CONFIG), comment + files.to_yaml(config))
-    remember(cache, plan)
+    if entrance.awaits_ray_serve:
+        wait_for_outcome(project.name, notify)
 
-    notify("deploying the models and the router")
-    try:
-        return change_to(project, config, state, notify)
-    except Unavailable:
-        if backup and _is_ready(state):  # the previous plan is still being served and billed
-            for file, content in backup.items():
-                files.write_text(cache.path(file), content.decode())
-        raise
+    plan = find_ready_plan(submission.plan)
+    if plan is None:
+        write_history(project.cache, history.changed(submission=None))
+        return
+
+    if has_file_record(project, plan):  # it was deployed from this folder
+        remember(project.cache, plan)
+    _record_release(project, history, submission.release, submission.plan, lambda _: None)
 
 
-def _test_service(
-    project: ClassifierProject, plan: Plan, application_name: str, where: Where, samples: Samples, notify: Notify
+def _record_release(
+    project: ProjectFolder, before: History, release: Release | None, served: str, notify: Notify
 ) -> None:
-    """Query the deployed models, and raise `Unavailable` if they fail or contradict their certificate."""
-    if reason := _reason_to_send_no_rows(project, where):
-        _run_synthetic_smoke_test(plan, application_name, samples)
-        _note_uncompared_log(project, plan, reason, notify)
-    else:
-        _run_smoke_test(project, plan, application_name)
-        _compare_with_log(project, plan, application_name, notify)
+    after = before.with_release(release, served)
+    write_history(project.cache, after)
 
-    for alert in self_check_alerts(application_name, plan) if samples.texts else ():
-        notify(alert)
+    if before.releases and after.last_number > before.last_number:
+        previous = before.releases[-1].number
+        notify(f"this is release {after.last_number}; to return to {previous}: {after.up_command('--rollback')}")
 
 
-def _check_prerequisites(project: ClassifierProject, plan: Plan, where: Where) -> None:
-    """Raise `InvalidInput` if the settings cannot be served, or if the tokens file or an API key is missing."""
-    project_serve_config(project, plan, where, None)
-
-    if (tokens := project.file.service.access.tokens) is not None:
-        TokenList(project.folder / tokens)
-
-    for placement in plan.placements:
-        if placement.api is not None and not placement.calls_deployment:
-            make_runner(plan.pool.member(placement.member), plan.pool, project.folder).load()  # sends no request
-
-    for member in running_applications(plan):
-        raise Unavailable(
-            f"{member.name} is the application '{member.options['application']}' of another Ray cluster than the one "
-            f"that coe would start here. Deploy to that cluster: `{Command('up', '--address', 'ADDRESS')}`, or on one "
-            f"machine `serve run coe.serve:app project={shlex.quote(str(project.folder))} local=true`"
-        )
-
-
-def _served_plan(project: ClassifierProject, address: str) -> Plan | None:
-    """Return the plan that this cluster is serving, or None if there is none or its file cannot be read."""
-    state = running(project)
-    if state is None or state.address != address or state.where == "gateway":
-        return None
-    return last_served(project.cache)
-
-
-def _is_ready(state: RunningService) -> bool:
-    status = service.ask(f"{state.url}/readyz", from_head=service.head() != "")[0]
-    return status == 200
-
-
-def _reason_to_send_no_rows(project: ClassifierProject, where: Where) -> str:
-    """Return why the deployed models may get no row of the data, or an empty string."""
-    data = project.list_data()
-    if data.missing:
-        return f"{data.missing} is not on this machine"
-    if not project.has_data:
-        return "this is an earlier release"
-    return data.withheld_reason if where == "cluster" else ""
-
-
-def _run_smoke_test(project: ClassifierProject, plan: Plan, application_name: str) -> None:
-    """Send a row to the deployed models, and raise `Unavailable` if any of them fails."""
-    _raise_faults(faults(application_name, plan, project.data.x[:1], project.predictions()), "a row of the data")
-
-
-def _run_synthetic_smoke_test(plan: Plan, application_name: str, samples: Samples) -> None:
-    """Raise `Unavailable` if a deployed model fails on a synthetic input that it accepted on this machine."""
-    if samples.texts and samples.origin == "synthetic":
-        errors = faults(application_name, plan, synthetic_rows(plan.pool, 1))
-        _raise_faults({m: error for m, error in errors.items() if sample_file(m) in samples.texts}, "a synthetic input")
-
-
-def _raise_faults(errors: Mapping[str, str], item: str) -> None:
-    if errors:
-        details = "; ".join(f"{member} raised {error}" for member, error in errors.items())
-        raise Unavailable(f"the service is running, but {details} on {item}. Fix the error, then run: {Command('up')}")
-
-
-def _note_uncompared_log(project: ClassifierProject, plan: Plan, reason: str, notify: Notify) -> None:
-    """Say that a deployed model is not compared with its logged answers, unless that has been done on this machine."""
-    name = plan.workload.reference
-    if name not in plan.cascade.members or not plan.pool.member(name).logged:
-        return
-
-    log = project.stages.students.log if project.has_data else None
-    if log is None or not log.comparison().rows:
-        notify(f"the certificate rests on the log: the deployed {name} is not compared with it, because {reason}")
-
-
-def _compare_with_log(project: ClassifierProject, plan: Plan, application_name: str, notify: Notify) -> None:
-    """Compare the deployed reference model with its logged answers, unless that has been done."""
-    log = project.stages.students.log
-    if log is None or log.comparison().rows:
-        return
-
+@contextmanager
+def _checking(entrance: Entrance, notify: Notify) -> Iterator[None]:
+    """Enclose a step that only `coe up` had up to release 0.9.0. For the other entrances, its failure is a warning."""
     try:
-        with_served_model(application_name, plan, plan.workload.reference, log.compare_deployed)
-    except TimeoutError:
-        notify(f"{plan.workload.reference} did not answer in time")
-    except InvalidInput as error:
-        raise Unavailable(f"the certificate does not hold, so stop the service ({Command('down')}). {error}") from None
-    notify(log.describe())
-
-
-def _portability_notes(code: Mapping[str, str]) -> Iterator[str]:
-    """Yield comment lines on which clusters can run a Serve config whose deployments have their code at these URIs."""
-    if any(uri.startswith("gcs://") for uri in code.values()):
-        yield (
-            "Code and weights are stored in the cluster that `coe up` deployed to. To run this file on other clusters,"
-        )
-        yield f"set a shared location in {FILE}: `service: {{code: s3://bucket/coe}}`"
-    elif code:
-        yield f"It runs on any Ray cluster whose nodes can read {', '.join(sorted(set(code.values())))}"
-
-
-def _planned_nodes(plan: Plan) -> Fleet:
-    """Return only the simulated nodes that the plan uses, because every node takes a second to start."""
-    fleet = machines.laptop()
-    counts = {node.node_type: node.count for node in plan.nodes}
-    nodes = tuple(
-        node.model_copy(update={"count": counts[node.offer.node_type]})
-        for node in fleet.nodes
-        if node.offer.node_type in counts
-    )
-    return fleet.model_copy(update={"nodes": nodes})
+        yield
+    except Exception as error:
+        if entrance.is_strict:
+            raise
+        notify(f"warning: {error}")

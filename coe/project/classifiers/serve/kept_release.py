@@ -1,4 +1,4 @@
-"""Keeps what a deployment needs as a release, and opens a kept release as a project that can be deployed again.
+"""Keeps what a deployment needs as a release, and opens a kept release to deploy it again.
 
 The plan, the certificate and the models are the release's. Tokens, the other settings of the service, and the rules for
 uploads are always the project's current ones.
@@ -10,7 +10,7 @@ import json
 import os
 import shutil
 import time
-from collections.abc import Iterator
+from collections.abc import Iterator, Mapping
 from contextlib import contextmanager
 from dataclasses import dataclass
 from functools import cached_property
@@ -20,33 +20,39 @@ import numpy as np
 
 from coe.data.column_examples import with_public_examples
 from coe.deploy.contents import DataRule
-from coe.deploy.deployment_packages import file_references, shares
+from coe.deploy.deployment_packages import file_references, model_files, shares
 from coe.deploy.ignore_file import IGNORE
-from coe.members.checks.self_check import NO_SAMPLES, Origin, Samples, sample_file
-from coe.members.code import forget_folder, make_importable
+from coe.deploy.package import IN_IMAGE
+from coe.errors import CoeError, InvalidInput, Problem
+from coe.members.checks.self_check import Origin, Samples
+from coe.members.code import fingerprint, forget_folder, make_importable
 from coe.project.cache import digest
-from coe.project.classifiers.deployment_record import PLANNED_SERVICE_KEYS, DeploymentRecord
-from coe.project.classifiers.planned_project import RecordedProject
+from coe.project.classifiers.deployable import Deployable
+from coe.project.classifiers.deployment_record import (
+    PLANNED_SERVICE_KEYS,
+    DeploymentRecord,
+    input_digests,
+    settings_digests,
+)
 from coe.project.classifiers.project import ClassifierProject
-from coe.project.classifiers.serve.check_samples import sample_files
-from coe.project.classifiers.serve.sample_origin import choose_origin
+from coe.project.classifiers.stages.observations import stored_observations
 from coe.project.file import FILE, ProjectFile
-from coe.project.folder import Notify
-from coe.project.history import RELEASES, History, Release, restore_files, store_file, store_text
+from coe.project.folder import Notify, ProjectFolder
+from coe.project.history import RECORD, RELEASES, SAMPLES, SOURCES, History, Release
 from coe.project.project_data import ProjectData
+from coe.project.release_files import delete_unused_files, restore_files, store_file, store_text, stored_path
 from coe.project.rollout import travelling
 from coe.report.money import dollars, monthly
 from coe.storage import files
 from coe.storage.permissions import private_folder
 from coe.storage.versioned import VERSION, read_fields
 from coe.types import FrozenModel, Plan
+from coe.types.observations import Observations
 from coe.types.pool import Column
+from coe.utils.release import release_id
 
 RESTORED = f"{RELEASES}/restored"
 """The folder in `.coe` that holds a release's files while it is being deployed."""
-RECORD = ".deployment.json"
-DATA_RECORD = ".data.json"
-"""Two further files of a release. Hidden files are never uploaded."""
 
 
 class DataRecord(FrozenModel):
@@ -70,32 +76,106 @@ class DataRecord(FrozenModel):
 # --- Keeping ---
 
 
-def keep_release(project: ClassifierProject, plan: Plan, samples: Samples, number: int) -> Release:
-    """Store the files and settings with which a plan is deployed, and return them as a release."""
-    cache = project.cache
-    record = project.deployment_record(plan)
-    deployed = {path.as_posix(): store_file(cache, project.folder / path) for path in _deployed_paths(project, plan)}
+def has_files_in_image(file: ProjectFile) -> bool:
+    """Return whether the models are in the user's own image, whose files cannot be kept."""
+    return (file.service.code or "").startswith(IN_IMAGE)
 
-    data_fields = _data_record(project, record, samples).model_dump(mode="json")
+
+def try_to_keep(
+    source: Deployable, plan: Plan, samples: Samples, notify: Notify, restored: Release | None
+) -> Release | None:
+    """Store the files and settings with which a plan is deployed. A full disk does not stop a deployment.
+
+    A `restored` release is stored again, so that its copy on a cluster follows the current rules for uploads.
+    """
+    if has_files_in_image(source.file):
+        return None
+
+    try:
+        release = _keep(source, plan, samples)
+    except OSError as error:
+        delete_unused_files(source.cache)
+        if restored is None:
+            notify(f"warning: this release is not kept, so no rollback can return to it: {error}")
+        return restored
+
+    if restored is None:
+        return release
+
+    data_records = {name: sha256 for name, sha256 in restored.files.items() if name in (SOURCES, SAMPLES)}
+    return restored.model_copy(update={"files": release.files | data_records})
+
+
+def _keep(source: Deployable, plan: Plan, samples: Samples) -> Release:
+    cache = source.cache
+    record = source.record.with_plan(plan)
+    deployed = {path.as_posix(): store_file(cache, source.folder / path) for path in _deployed_paths(source, plan)}
+
+    data_fields = {"version": VERSION, **_data_record(source, record, samples).model_dump(mode="json")}
     settings = {
-        FILE: store_file(cache, project.folder / FILE),
+        FILE: store_file(cache, source.folder / FILE),
         RECORD: store_text(cache, record.model_dump_json(exclude_none=True)),
-        DATA_RECORD: store_text(cache, json.dumps({"version": VERSION, **data_fields})),
+        SOURCES: store_text(cache, json.dumps(data_fields | {"samples": {}})),
+        SAMPLES: store_text(cache, json.dumps(data_fields)),
     }
 
-    # A new price or forecast alone must not push the earlier releases out of the history.
-    layout = [(p.deployment, p.members, p.replicas, p.share, p.batch_size) for p in plan.all_placements]
-    served = (plan.cascade, plan.pool, layout, plan.router.replicas, record.audits, record.clients)
-    planned_settings = [getattr(project.file.service, key) for key in PLANNED_SERVICE_KEYS]
-
+    models = _models_digest(source, record, deployed)
     return Release(
-        number=number,
+        number=0,
         deployed_s=time.time(),
         summary=_summarize(plan),
-        content=digest(*served, *planned_settings, deployed),
+        models=models,
+        content=_content_digest(record, models),
+        inputs="" if source.results is None else planning_inputs(source.results),
         files=deployed | settings,
-        executables=tuple(name for name in deployed if os.access(project.folder / name, os.X_OK)),
+        executables=tuple(name for name in deployed if os.access(source.folder / name, os.X_OK)),
     )
+
+
+def _models_digest(source: Deployable, record: DeploymentRecord, sha256s: Mapping[str, str]) -> str:
+    """Identify a release's models. An uploaded file counts only if their code or settings mention it."""
+    paths = model_files(source.folder, _deployed_paths(source, source.plan), file_references(source.plan))
+    names = sorted(path.as_posix() for path in paths)
+    return digest(sorted(member.model_dump_json() for member in record.members), [sha256s.get(name) for name in names])
+
+
+def _content_digest(record: DeploymentRecord, models: str) -> str:
+    """Identify what a release serves. A new price or forecast must not push the earlier releases out of the history."""
+    plan = record.plan
+    certificate = plan.cascade.certificate
+
+    cascade = (plan.cascade.tiers, certificate and (certificate.data_fingerprint, certificate.epsilon))
+    layout = [(p.deployment, p.members, p.replicas, p.share, p.batch_size) for p in plan.all_placements]
+    settings = [record.settings.get(key) for key in ("monitoring", *(f"service.{key}" for key in PLANNED_SERVICE_KEYS))]
+    return digest(models, cascade, layout, plan.router.replicas, settings, record.clients)
+
+
+def with_current_digests(history: History, source: Deployable) -> History:
+    """Make a last release of 0.9.0 comparable with a new one, so that an upgrade alone makes no release."""
+    if not history.releases or history.releases[-1].models:
+        return history
+
+    *earlier, last = history.releases
+    try:
+        record = kept_record(source.project, last)
+    except CoeError:
+        return history
+
+    models = _models_digest(source, record, last.files)
+    last = last.model_copy(update={"models": models, "content": _content_digest(record, models)})
+    return history.model_copy(update={"releases": (*earlier, last)})
+
+
+def planning_inputs(project: ClassifierProject) -> str:
+    """Return a digest of all that a plan follows from, except for one folder's timings and error budget."""
+    settings = (sorted(settings_digests(project.file).items()), sorted(input_digests(project).items()))
+    models = [fingerprint(member, project.folder) for member in project.pool.members]
+    rows = (project.predictions().fingerprint(), bool(project.list_data().withheld_reason))
+
+    offers = [(offer.node_type, offer.usd_per_hour, offer.quota) for offer in project.prices.offers]
+    load = project.stages.requirements.load.rate_per_s.tobytes().hex()
+    observations = (stored_observations(project.cache) or Observations()).fingerprint()
+    return digest(release_id(), settings, models, rows, offers, load, observations)
 
 
 def _summarize(plan: Plan) -> str:
@@ -104,25 +184,25 @@ def _summarize(plan: Plan) -> str:
     return f"{plan.cascade.in_words}; {dollars(monthly(plan).usd)} a month{certified}"
 
 
-def _deployed_paths(project: ClassifierProject, plan: Plan) -> list[Path]:
+def _deployed_paths(source: Deployable, plan: Plan) -> list[Path]:
     """Return the files that a plan's replicas get, except for the tokens."""
     references = file_references(plan)
-    found = travelling(project, [*references.values()], project.file.service.access.tokens or "")
-    by_deployment = shares(project.folder, found, references)
-    return sorted({*found.needed, *(path for share in by_deployment.values() for path in share.travelling)})
+    contents = travelling(source, [*references.values()], source.file.service.access.tokens or "")
+    by_deployment = shares(source.folder, contents, references)
+    return sorted({*contents.needed, *(path for share in by_deployment.values() for path in share.travelling)})
 
 
-def _data_record(project: ClassifierProject, record: DeploymentRecord, samples: Samples) -> DataRecord:
-    data = project.list_data()
+def _data_record(source: Deployable, record: DeploymentRecord, samples: Samples) -> DataRecord:
+    data = source.data
 
     columns = record.plan.pool.columns
     if columns and not record.is_withheld:
-        rows = project.data.x if project.has_data else np.empty((0, 1), dtype=object)
+        rows = np.empty((0, 1), dtype=object) if source.results is None else source.results.data.x
         columns = with_public_examples(columns, rows, keeps_categories=False)
 
     return DataRecord(
-        sources=tuple(os.path.relpath(path, project.folder) for path in data.sources),
-        row_files=tuple(os.path.relpath(path, project.folder) for path in data.row_files or data.sources),
+        sources=tuple(os.path.relpath(path, data.folder) for path in data.sources),
+        row_files=tuple(os.path.relpath(path, data.folder) for path in data.row_files or data.sources),
         samples=samples.texts,
         origin=samples.origin,
         synthetic_columns=columns,
@@ -153,90 +233,71 @@ class _KeptData(ProjectData):
         return self.folder / path.relative_to(self.restored) if path.is_relative_to(self.restored) else path
 
 
-class KeptProject(RecordedProject):
-    """A release whose files are restored. It shares its name and `.coe` with the project, and certifies nothing.
-
-    Args:
-        project: The project as it is now.
-        history: The history to record when the deployment begins. Its last release is this one.
-    """
-
-    def __init__(self, project: ClassifierProject, history: History) -> None:
-        self._current = project
-        super().__init__(project.cache.path(RESTORED), project.progress, project.go_on)
-        self.cache = project.cache
-        self.name = project.name
-        self.history = history
-
-        self._data = DataRecord.model_validate(read_fields(self.folder / DATA_RECORD))
-        record = files.read(self.folder / RECORD, DeploymentRecord)
-        if self.list_data().withheld_reason:
-            pool = record.plan.pool.model_copy(update={"columns": self._data.synthetic_columns})
-            record = record.model_copy(update={"plan": record.plan.model_copy(update={"pool": pool})})
-        self._use_record(record)
-
-    def _read_file(self) -> ProjectFile:
-        """Return the release's `coe.yaml`, with the current values of the settings that its plan does not depend on."""
-        kept = files.read_plain(self.folder / FILE, ProjectFile)
-        if kept.prices is not None:
-            kept.prices.resolve_in(self._current.folder)
-
-        current = self._current.file
-        changes = {key: getattr(kept.service, key) for key in PLANNED_SERVICE_KEYS}
-        if (tokens := current.service.access.tokens) is not None and not _is_inside(tokens):
-            path = os.path.abspath(self._current.folder / tokens)
-            changes["access"] = current.service.access.model_copy(update={"tokens": path})
-        return kept.model_copy(update={"name": current.name, "service": current.service.model_copy(update=changes)})
-
-    @property
-    def data_files(self) -> list[Path]:
-        """The places among the restored files that the release's or the project's `data` names."""
-        current = (os.path.relpath(path, self._current.folder) for path in self._current.data_files)
-        return [self.folder / name for name in (*self._data.sources, *current)]
-
-    def list_data(self) -> ProjectData:
-        """Return the files that the release was certified on."""
-        folder = self._current.folder
-        return _KeptData(
-            folder,
-            tuple(folder / name for name in self._data.sources),
-            missing=next((name for name in self._data.row_files if not (folder / name).exists()), ""),
-            restored=self.folder,
-            recorded_row_files=tuple(folder / name for name in self._data.row_files),
-        )
-
-    def check_samples(self, plan: Plan, notify: Notify) -> Samples:
-        """Return the release's files for the self-check, or synthetic ones if its rows may no longer be deployed."""
-        if not self.file.service.self_check:
-            return NO_SAMPLES
-
-        origin = "synthetic" if self._data.origin == "synthetic" else choose_origin(self)[0]
-        if origin == "synthetic" and self._data.origin != "synthetic":
-            return sample_files(self, plan, notify)
-
-        texts = self._data.samples
-        paths = {placement.deployment: map(sample_file, placement.members) for placement in plan.placements}
-        return Samples({name: {path: texts[path] for path in paths[name] if path in texts} for name in paths}, origin)
+def kept_record(project: ProjectFolder, release: Release) -> DeploymentRecord:
+    """Return a release's plan and derived settings, or raise `InvalidInput` if `.coe` lacks them."""
+    path = stored_path(project.cache, release.files[RECORD])
+    try:
+        return DeploymentRecord.model_validate_json(path.read_bytes()).renamed(project.name)
+    except (OSError, ValueError):
+        raise InvalidInput(Problem(str(path), f"cannot be read; it has the plan of release {release.number}")) from None
 
 
 @contextmanager
-def restored_release(project: ClassifierProject, history: History) -> Iterator[KeptProject]:
-    """Restore the files of a history's last release in `.coe`, and delete them afterward."""
+def restored_release(project: ProjectFolder, release: Release) -> Iterator[Deployable]:
+    """Restore a release's files in `.coe`, and delete them afterward."""
     folder = project.cache.path(RESTORED)
     shutil.rmtree(folder, ignore_errors=True)
     private_folder(folder)
 
     make_importable(project.folder)  # so that the release's modules replace the project's in this process
     try:
-        restore_files(project.cache, history.releases[-1], folder)
+        restore_files(project.cache, release, folder)
         _link_current_files(project, folder)
-        yield KeptProject(project, history)
+        yield _open_release(project, folder)
     finally:
         forget_folder(folder)
         shutil.rmtree(folder, ignore_errors=True)
 
 
-def _link_current_files(project: ClassifierProject, folder: Path) -> None:
+def _open_release(project: ProjectFolder, folder: Path) -> Deployable:
+    has_samples = (folder / SAMPLES).exists()
+    kept = DataRecord.model_validate(read_fields(folder / (SAMPLES if has_samples else SOURCES)))
+    data = _KeptData(
+        project.folder,
+        tuple(project.folder / name for name in kept.sources),
+        missing=next((name for name in kept.row_files if not (project.folder / name).exists()), ""),
+        restored=folder,
+        recorded_row_files=tuple(project.folder / name for name in kept.row_files),
+    )
+
+    record = files.read(folder / RECORD, DeploymentRecord).renamed(project.name)
+    if data.withheld_reason:
+        pool = record.plan.pool.model_copy(update={"columns": kept.synthetic_columns})
+        record = record.with_plan(record.plan.model_copy(update={"pool": pool})).model_copy(
+            update={"is_withheld": True}
+        )
+
+    current_sources = (os.path.relpath(path, project.folder) for path in project.data_files)
+    data_files = [folder / name for name in (*kept.sources, *current_sources)]
+    samples = Samples({"": kept.samples}, kept.origin) if has_samples else None
+    return Deployable(project, record, folder, _settings(project, folder), data, data_files, kept_samples=samples)
+
+
+def _settings(project: ProjectFolder, folder: Path) -> ProjectFile:
+    """Return the release's `coe.yaml`, with the current values of the settings that its plan does not depend on."""
+    kept = files.read_plain(folder / FILE, ProjectFile)
+    if kept.prices is not None:
+        kept.prices.resolve_in(project.folder)
+
+    current = project.file
+    changes = {key: getattr(kept.service, key) for key in PLANNED_SERVICE_KEYS}
+    if (tokens := current.service.access.tokens) is not None and not _is_inside(tokens):
+        path = os.path.abspath(project.folder / tokens)
+        changes["access"] = current.service.access.model_copy(update={"tokens": path})
+    return kept.model_copy(update={"name": current.name, "service": current.service.model_copy(update=changes)})
+
+
+def _link_current_files(project: ProjectFolder, folder: Path) -> None:
     """Add the project's tokens and `.coeignore` to the restored files."""
     for name in (IGNORE, project.file.service.access.tokens):
         if name is not None and _is_inside(name) and (project.folder / name).exists():

@@ -1,32 +1,83 @@
-"""The measurements with which `coe up` updates a running service. It rents no more for them without consent."""
+"""Chooses the plan that updates a running service, so that no clone forgets measurements or rents by surprise."""
 
 from __future__ import annotations
 
-from typing import TYPE_CHECKING
+from contextlib import suppress
 
-from coe.deploy import applications
-from coe.errors import Command
+from coe.deploy.served_plans import application_names, find_router, plan_of, routers_of
+from coe.errors import CoeError, Command
+from coe.project.classifiers.deployable import Deployable, deployable, missing_data, with_results
+from coe.project.classifiers.deployment_record import RECORD_FILE
+from coe.project.classifiers.project import ClassifierProject
+from coe.project.classifiers.serve.entrance import Entrance
+from coe.project.classifiers.serve.kept_release import kept_record, planning_inputs
+from coe.project.classifiers.serve.target_nodes import match_cluster
+from coe.project.classifiers.service_record import SharedRecord
 from coe.project.classifiers.stages.observations import store_observations, stored_observations
-from coe.project.folder import Notify, Question
+from coe.project.folder import Notify, ProjectFolder, Question
+from coe.project.history import RECORD, read_history
 from coe.project.other_applications import own_application
 from coe.project.running import running
 from coe.report.money import SAME, dollars, monthly
 from coe.types import Plan
 from coe.types.observations import Observations
 
-if TYPE_CHECKING:
-    from coe.project.classifiers.project import ClassifierProject
+
+def plan_to_deploy(project: ClassifierProject, entrance: Entrance, record: SharedRecord, notify: Notify) -> Deployable:
+    """Return the project's own plan, with the measurements of its service on the connected cluster."""
+    if entrance.is_local or missing_data(project):
+        return deployable(project)
+
+    served = served_plan(project)
+    if served is not None and served.observations and stored_observations(project.cache) is None:
+        store_observations(project.cache, served.observations)
+
+    is_checked = project.cache.path(RECORD_FILE).exists()
+    if not is_checked and (unchanged := _current_release(project, record, notify)) is not None:
+        return unchanged
+
+    source = deployable(project)
+    served = served or served_plan(project, source.plan)
+    if served is None or served.observations == source.plan.observations:
+        return source
+
+    if record.has_new_measurements and entrance.needs_nodes and match_cluster(source).missing():
+        notify(f"The service's latest measurements need other nodes, so they are not applied yet: {Command('check')}")
+        store_observations(project.cache, served.observations or Observations())
+    else:
+        needs_consent = entrance.is_strict or record.has_new_measurements
+        plan_for_update(project, source.plan, served, notify, needs_consent=needs_consent)
+    return deployable(project)
 
 
-def approved_plan(project: ClassifierProject, plan: Plan, notify: Notify) -> Plan:
-    """Return the plan to deploy on the connected cluster, given the project's own."""
-    application = applications.applications().get(own_application(project, plan, running(project)))
-    if application is None or application.plan is None:
-        return plan
-    return plan_for_update(project, plan, Plan.model_validate(application.plan), notify)
+def served_plan(project: ProjectFolder, plan: Plan | None = None) -> Plan | None:
+    """Return the project's plan on the connected cluster, if there is one.
+
+    With the project's own `plan`, it is also found if it was deployed from a folder of another name.
+    """
+    if plan is not None and application_names():
+        return next(map(plan_of, routers_of(own_application(project, plan, running(project)))), None)
+
+    found = find_router(project.name)
+    return None if found is None else plan_of(found[1])
 
 
-def plan_for_update(project: ClassifierProject, plan: Plan, served: Plan, notify: Notify) -> Plan:
+def _current_release(project: ClassifierProject, record: SharedRecord, notify: Notify) -> Deployable | None:
+    """Return the current release if the project is unchanged since.
+
+    Planning it again in a fresh clone could give another plan, from the noise in this machine's timings.
+    """
+    with suppress(CoeError):
+        for release in read_history(project.cache, is_local=False).releases[-1:]:
+            if release.inputs == planning_inputs(project) and RECORD not in record.fetch_release(release):
+                notify(f"the project is unchanged since release {release.number}, so its plan is kept")
+                return with_results(project, kept_record(project, release))
+    return None
+
+
+def plan_for_update(
+    project: ClassifierProject, plan: Plan, served: Plan, notify: Notify, *, needs_consent: bool = True
+) -> Plan:
     """Return the plan that replaces a served one.
 
     A folder without measurements takes over those of the served plan. If new measurements make an autoscaled plan more
@@ -43,6 +94,9 @@ def plan_for_update(project: ClassifierProject, plan: Plan, served: Plan, notify
         costs = (
             f"With the service's measurements, the plan costs {dollars(usd)} a month instead of {dollars(served_usd)}."
         )
+        if not needs_consent:
+            notify(f"warning: {costs}")
+            return plan
         if project.go_on is not None and project.go_on(Question(costs, "Rent the additional nodes?")):
             return plan
         notify(f"{costs} It is not applied without consent: {Command('check')} && {Command('up', '--yes')}")

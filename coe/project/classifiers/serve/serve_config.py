@@ -21,6 +21,7 @@ from coe.members.hub.source import Source
 from coe.members.remote import is_uri
 from coe.members.server_entry import server_of
 from coe.project.classifiers.check.scaling_notes import ceiling_notes, deployment_notes
+from coe.project.classifiers.deployable import Deployable, with_results
 from coe.project.classifiers.serve.check_samples import sample_files
 from coe.project.classifiers.serve.deployed_project import report_settings
 from coe.project.classifiers.serve.upgrade_notes import upgrade_notes
@@ -41,12 +42,11 @@ if TYPE_CHECKING:
 
 
 def project_serve_config(
-    project: ClassifierProject,
+    source: Deployable,
     plan: Plan,
     where: Where,
     code: Mapping[str, str] | str | None,
     *,
-    name: str | None = None,
     is_apart: bool = False,
     tokens: str | None = None,
     has_http: bool = True,
@@ -54,11 +54,10 @@ def project_serve_config(
     """Return the content of `serve.yaml` for a plan, with the project's `service` settings.
 
     Args:
-        project: The project to serve.
-        plan: Its plan.
+        source: The plan and its settings.
+        plan: That plan, fitted to the nodes.
         where: Whether the service runs on a cluster or on this machine.
         code: The URI of the code and weights, or one URI per deployment.
-        name: The application's name. Defaults to the project's.
         is_apart: Whether a router may run on a node other than the head.
         tokens: The path of the tokens file on the nodes, if it is not uploaded with the code.
         has_http: Whether the routers take HTTP requests themselves.
@@ -66,7 +65,7 @@ def project_serve_config(
     Raises:
         InvalidInput: A file that the service needs would not be uploaded.
     """
-    settings = project.file.service
+    settings = source.file.service
     is_cluster = where == "cluster"
 
     access = settings.access
@@ -76,11 +75,11 @@ def project_serve_config(
     required_files = {f"models.{name}": plan.pool.member(name).weights for name in plan.cascade.members}
     if is_cluster:
         required_files["service.access.tokens"] = access.tokens
-    _check_files_are_uploaded(project, required_files)
+    _check_files_are_uploaded(source, required_files)
 
     if not is_cluster and access.tokens is not None:
         # Read the original file instead of a copy, so that revoking a token takes effect immediately.
-        access = access.model_copy(update={"tokens": str((project.folder / access.tokens).resolve())})
+        access = access.model_copy(update={"tokens": str((source.folder / access.tokens).resolve())})
 
     scaling = settings.scaling
     if not is_cluster and scaling is not None:
@@ -92,65 +91,66 @@ def project_serve_config(
     host = settings.host if "host" in settings.model_fields_set else None
     if host is None and is_cluster and plan.router.replicas > 1 and not access.is_local:
         host = ALL_ADDRESSES  # clients must not lose the service if its routers move onto one node
-    ledger_dir = remote_ledger(project) if is_cluster else str(project.cache.path(LEDGER))
+    ledger_dir = remote_ledger(source.project) if is_cluster else str(source.cache.path(LEDGER))
 
     return serve_config(
         plan,
         package=code if isinstance(code, str) else None,
         code=code if isinstance(code, Mapping) else None,
-        name=name or project.name,
+        name=source.project.name,
         route_prefix=settings.route_prefix,
         is_everywhere=is_cluster and (max_routers > plan.router.per_node or (is_apart and scaling is not None)),
         logs=settings.logs,
-        folder=project.folder,
+        folder=source.folder,
         ledger_dir=ledger_dir,
         ledger=settings.ledger,
         access=access,
         scaling=scaling,
-        audits=project.served_audits(),
+        audits=source.record.audits,
         tracing=settings.tracing,
         host=listens_on(host, access, is_apart=is_apart and has_http),
         port=settings.port,
         grpc_port=settings.grpc_port,
         readiness=settings.readiness,
-        clients=project.client_settings(),
-        machines=_lookalike_offers(project, plan) if is_cluster else (),
+        clients=source.record.clients,
+        machines=_lookalike_offers(source, plan) if is_cluster else (),
     )
 
 
 def write_cluster_files(project: ClassifierProject, folder: Path) -> tuple[str, ...]:
     """Write the files that launch the plan's nodes and serve it, and return notes for the user."""
     refuse_own_folder(project, folder)
-    plan = project.plan()
+    source = with_results(project, project.deployment_record(project.plan()))
+    plan = source.plan
 
     # A single router that shares its node with models stays on the head.
     router = plan.router
-    max_nodes = node_bounds(plan, project.file.service.scaling)[router.node_type].maximum
+    max_nodes = node_bounds(plan, source.file.service.scaling)[router.node_type].maximum
     if router.shares_node:
         is_apart = router.replicas > 1 and max_nodes > 1
     else:
         is_apart = next(node.count for node in plan.nodes if node.node_type == router.node_type) > 1
 
     def config(code: str, tokens: str | None) -> dict[str, Any]:
-        return project_serve_config(project, plan, "cluster", code, is_apart=is_apart, tokens=tokens)
+        return project_serve_config(source, plan, "cluster", code, is_apart=is_apart, tokens=tokens)
 
     notes: list[str] = []
-    samples = sample_files(project, plan, notes.append)
+    samples = sample_files(source, plan, notes.append)
 
     references = list(file_references(plan).values())
     with upgrade_notes(project, plan, notes.append):
         notes += write_files(project, plan, references, config, folder, samples, report_settings(project))
-    return (*notes, *_server_notes(project, plan), *ceiling_notes(plan, project.file.service.scaling))
+    return (*notes, *_server_notes(source, plan), *ceiling_notes(plan, source.file.service.scaling))
 
 
-def _server_notes(project: ClassifierProject, plan: Plan) -> Iterator[str]:
+def _server_notes(source: Deployable, plan: Plan) -> Iterator[str]:
     """Yield what the nodes need for the plan's language models, and cannot get from the files."""
     for member in plan.pool.members:
-        if member.runner == SERVER_RUNNER and not (project.folder / REQUIREMENTS).is_file():
+        if member.runner == SERVER_RUNNER and not (source.folder / REQUIREMENTS).is_file():
             program = Command.read(server_of(member).serve or "").words[0]
             yield f"the nodes need {program} for {member.name}: list its package in the project's {REQUIREMENTS}"
         runs_in_torch = member.runner == "transformers" and member.name in plan.cascade.members
-        if runs_in_torch and (warning := missing_package_warning(Source(member, project.folder))):
+        if runs_in_torch and (warning := missing_package_warning(Source(member, source.folder))):
             yield warning
         if member.runner == HOSTED_RUNNER and urlsplit(member.options["base_url"]).hostname in LOOPBACKS:
             yield f"the routers' nodes must reach {member.name} at {member.options['base_url']}, which is local to each"
@@ -162,38 +162,38 @@ def _server_notes(project: ClassifierProject, plan: Plan) -> Iterator[str]:
         yield f"the files contain no API keys: the routers' nodes need {', '.join(keys)} before Ray starts"
 
 
-def fleet_notes(project: ClassifierProject, plan: Plan) -> Iterator[str]:
+def fleet_notes(source: Deployable, plan: Plan) -> Iterator[str]:
     """Yield what a deploying command says about the load and the size of the fleet."""
-    load = project.stages.requirements.load if project.has_data else LoadCurve.constant(plan.workload.rate_per_s)
-    return deployment_notes(plan, project.file.service.scaling, load)
+    load = source.results.stages.requirements.load if source.results else LoadCurve.constant(plan.workload.rate_per_s)
+    return deployment_notes(plan, source.file.service.scaling, load)
 
 
-def project_digests(project: ClassifierProject, plan: Plan, where: Where, samples: Samples) -> dict[str, str]:
+def project_digests(source: Deployable, plan: Plan, where: Where, samples: Samples) -> dict[str, str]:
     """Return a digest of each deployment's content; none if the files are in the user's own image."""
-    settings = project.file.service
+    settings = source.file.service
     if (settings.code or "").startswith(IN_IMAGE):
         return {}
 
     tokens = settings.access.tokens
     not_uploaded = [] if where == "cluster" or tokens is None else [tokens]
-    contents = travelling(project, [*file_references(plan, tokens).values()], *not_uploaded)
-    return content_digests(plan, project.folder, contents.travelling, samples.texts, tokens, samples.origin)
+    contents = travelling(source, [*file_references(plan, tokens).values()], *not_uploaded)
+    return content_digests(plan, source.folder, contents.travelling, samples.texts, tokens, samples.origin)
 
 
-def _lookalike_offers(project: ClassifierProject, plan: Plan) -> list[Offer]:
+def _lookalike_offers(source: Deployable, plan: Plan) -> list[Offer]:
     """Return the project's instance types that the plan does not use, but whose nodes could be taken for the plan's."""
     planned_types = {offer.node_type for offer in plan.offers}
     planned_gpu_counts = {offer.accelerators_per_node for offer in plan.offers}
     return [
         offer
-        for offer in named_offers(project.file, project.prices)
+        for offer in named_offers(source.file, source.record.prices)
         if offer.node_type not in planned_types and offer.accelerators_per_node in planned_gpu_counts
     ]
 
 
-def _check_files_are_uploaded(project: ClassifierProject, paths: Mapping[str, str | None]) -> None:
+def _check_files_are_uploaded(source: Deployable, paths: Mapping[str, str | None]) -> None:
     """Raise `InvalidInput` for files that would not be uploaded with the project. `paths` is keyed as in `coe.yaml`."""
-    if (project.file.service.code or "").startswith(IN_IMAGE):
+    if (source.file.service.code or "").startswith(IN_IMAGE):
         return
 
     relative_paths = {
@@ -201,7 +201,7 @@ def _check_files_are_uploaded(project: ClassifierProject, paths: Mapping[str, st
         for key, path in paths.items()
         if path and not is_uri(path) and not Path(path).expanduser().is_absolute()
     }
-    excluded = left_out(project.folder, relative_paths.values(), not_served(project))
+    excluded = left_out(source.folder, relative_paths.values(), not_served(source))
     if excluded:
         rule = "must be in the project folder, and not hidden or part of the data, to be uploaded to the nodes"
         remedy = "move it there, or use a symbolic link (ln -s)"

@@ -4,7 +4,6 @@ from __future__ import annotations
 
 from collections.abc import Sequence
 from dataclasses import dataclass
-from typing import TYPE_CHECKING
 
 from coe.cluster import node_notes
 from coe.cluster.labels import NODE_TYPE_LABEL
@@ -14,7 +13,7 @@ from coe.cost.model import node_lines
 from coe.deploy import service
 from coe.deploy.local_cluster import default_address
 from coe.errors import Unavailable
-from coe.project.classifiers.check.plan_text import plan_summary
+from coe.project.classifiers.deployable import Deployable
 from coe.project.classifiers.serve.local_plan import one_node_of
 from coe.project.classifiers.serve.other_sizes import describe_replacement, plan_with_other_sizes
 from coe.project.classifiers.serve.this_machine import plan_for_running_nodes
@@ -24,8 +23,7 @@ from coe.report.money import with_extra_rent
 from coe.serving.occupancy import connected_nodes, match_connected
 from coe.types import Offer, Plan
 
-if TYPE_CHECKING:
-    from coe.project.classifiers.project import ClassifierProject
+ADD_NODES = "Add them, or pass local=true to run every model on one machine."
 
 
 @dataclass(frozen=True)
@@ -45,27 +43,27 @@ class Target:
     may_be_apart: bool = False
 
 
-def choose_target(project: ClassifierProject, *, is_local: bool, needs_nodes: bool, notify: Notify) -> Target:
-    """Fit a project's plan to the connected cluster, for an application builder.
+def choose_target(
+    source: Deployable, *, is_local: bool, needs_nodes: bool, notify: Notify, remedy: str = ADD_NODES
+) -> Target:
+    """Fit a project's plan to the connected cluster.
 
     Args:
-        project: The project.
+        source: The plan and its settings.
         is_local: Whether to run every model on this machine, as `machines: here` always does.
         needs_nodes: Whether missing nodes are an error. Otherwise, replicas wait for them.
-        notify: Receives the plan's summary and notes for the user.
+        notify: Receives notes for the user.
+        remedy: The advice for missing nodes.
 
     Raises:
         Unavailable: If the cluster cannot run the plan.
     """
-    if is_local or machines.is_here(project.file.machines):
-        return _local_target(project, notify)
+    if is_local or machines.is_here(source.file.machines):
+        return _local_target(source, notify)
 
-    matching = match_cluster(project, project.plan(), notify)
-    notify(plan_summary(matching.plan, None))
-
+    matching = match_cluster(source, notify)
     if matching.missing() and needs_nodes:
-        remedies = "Add them, or pass local=true to run every model on one machine."
-        raise Unavailable(f"{node_notes.shortage(matching)} {remedies}{replanning_advice(matching)}")
+        raise Unavailable(f"{node_notes.shortage(matching)} {remedy}{replanning_advice(matching)}")
     if matching.missing():
         notify(node_notes.waiting_note(matching))
     for note in node_notes.assumptions(matching):
@@ -73,31 +71,29 @@ def choose_target(project: ClassifierProject, *, is_local: bool, needs_nodes: bo
     return Target(matching.plan, matching, is_local=False, may_be_apart=service.routers_may_be_apart(matching))
 
 
-def _local_target(project: ClassifierProject, notify: Notify) -> Target:
-    nodes = connected_nodes(project.name)
+def _local_target(source: Deployable, notify: Notify) -> Target:
+    nodes = connected_nodes(source.project.name)
     this_node = next(node for node in nodes if node.id == service.own_node_id())
     on_machine = sorted((node for node in nodes if node.address == this_node.address), key=lambda n: not n.is_head)
 
     # The operator of a cluster has declared its GPUs; on a Ray that started just now, they were merely detected.
-    notes: list[str] = []
-    plan, places = plan_for_running_nodes(project, on_machine, notes.append, checks_gpus=default_address() is None)
-
-    for note in [plan_summary(plan, None), *notes]:
-        notify(note)
+    plan, places = plan_for_running_nodes(source, on_machine, notify, checks_gpus=default_address() is None)
     return Target(plan, places, is_local=True)
 
 
-def match_cluster(project: ClassifierProject, plan: Plan, notify: Notify = lambda _: None) -> Matching:
+def match_cluster(source: Deployable, notify: Notify = lambda _: None) -> Matching:
     """Match a plan to the connected cluster.
 
     The result's plan has other sizes in place of missing nodes, and includes the head node if that runs the router.
     """
+    plan = source.plan
     nodes = connected_nodes(plan.name)
-    scaling = project.file.service.scaling
-    listed = _types_in_cluster(project, nodes)
+    scaling = source.file.service.scaling
+    listed = _types_in_cluster(source, nodes)
     matching = match_connected(plan, nodes, listed, scaling)
 
-    if matching.missing() and project.has_data and (fitted := plan_with_other_sizes(project.stages.plans, matching)):
+    results = source.results
+    if matching.missing() and results and (fitted := plan_with_other_sizes(results.stages.plans, matching)):
         notify(describe_replacement(plan, fitted))
         plan = fitted
         matching = match_connected(plan, nodes, listed, scaling)
@@ -132,12 +128,12 @@ def _check_router_site(matching: Matching) -> None:
             )
 
 
-def _types_in_cluster(project: ClassifierProject, nodes: Sequence[Node]) -> list[Offer]:
+def _types_in_cluster(source: Deployable, nodes: Sequence[Node]) -> list[Offer]:
     """Return the instance types that `machines` names, and those of its patterns that a node clearly has."""
-    available = [offer for offer in project.prices.offers if not offer.for_routers]
+    available = [offer for offer in source.record.prices.offers if not offer.for_routers]
     candidates_by_node = (possible_offers(node, available) for node in nodes)
     identified = [candidates[0] for candidates in candidates_by_node if len(candidates) == 1]
-    return list(dict.fromkeys([*named_offers(project.file, project.prices), *identified]))
+    return list(dict.fromkeys([*named_offers(source.file, source.record.prices), *identified]))
 
 
 def with_router_on(plan: Plan, head: Offer) -> Plan:

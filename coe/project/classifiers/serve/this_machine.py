@@ -5,7 +5,7 @@ from __future__ import annotations
 import os
 from collections.abc import Iterator, Sequence
 from contextlib import contextmanager
-from typing import TYPE_CHECKING, NoReturn
+from typing import NoReturn
 
 from coe.cluster.gpu_nodes import start_commands
 from coe.cluster.labels import node_cpus
@@ -16,6 +16,7 @@ from coe.deploy import local_cluster
 from coe.errors import Command, Unavailable
 from coe.members.devices import local_hardware
 from coe.members.devices.assignment import is_out_of_memory
+from coe.project.classifiers.deployable import Deployable
 from coe.project.classifiers.serve.local_plan import RAY_UNITS, gpu_notes, gpus_needed, local_offers, on_this_machine
 from coe.project.folder import Notify
 from coe.project.rollout import fleet_here
@@ -23,29 +24,26 @@ from coe.project.shutdown import down
 from coe.serving.member import device_of, loaded_on
 from coe.types import Fleet, Offer, Placement, Plan
 
-if TYPE_CHECKING:
-    from coe.project.classifiers.project import ClassifierProject
-
 ESTIMATED = "All models run on this machine; costs are estimates for the planned instance types."
 
 
-def plan_for_new_nodes(project: ClassifierProject, notify: Notify) -> Plan:
+def plan_for_new_nodes(source: Deployable, notify: Notify) -> Plan:
     """Return the plan that `coe up` serves on the nodes of `local_fleet`.
 
     Raises:
         Unavailable: With `machines: here`, if a model cannot use the GPU that it is planned for.
     """
-    if not machines.is_here(project.file.machines):
-        return _adapted_plan(project, local_hardware.hardware().gpus, notify, checks_gpus=True)
+    if not machines.is_here(source.file.machines):
+        return _adapted_plan(source, local_hardware.hardware().gpus, notify, checks_gpus=True)
 
-    for error in _gpu_errors(project, project.plan()).values():
+    for error in _gpu_errors(source, source.plan).values():
         raise error
-    return project.plan()
+    return source.plan
 
 
-def local_fleet(project: ClassifierProject) -> Fleet:
+def local_fleet(source: Deployable) -> Fleet:
     """Return the nodes that `coe up` starts. They depend on the hardware alone, so a changed plan can use them too."""
-    head, *others = offers = _node_offers(project)
+    head, *others = offers = _node_offers(source)
     gpus = "".join(f"-{o.accelerators_per_node}x{o.accelerator}" for o in offers if o.accelerators_per_node)
 
     # The spare CPU lets a new replica start before the old one stops.
@@ -53,18 +51,18 @@ def local_fleet(project: ClassifierProject) -> Fleet:
     return fleet.model_copy(update={"name": fleet.name + gpus})
 
 
-def stop_nodes_with_other_gpus(project: ClassifierProject, fleet: Fleet, notify: Notify) -> None:
+def stop_nodes_with_other_gpus(source: Deployable, fleet: Fleet, notify: Notify) -> None:
     """Stop the project's local cluster if it was started with other GPUs than those in the name of `local_fleet`."""
-    state = local_cluster.current(project.cache.folder)
+    state = local_cluster.current(source.cache.folder)
     if state is not None and state.name != fleet.name:
         notify("the running Ray nodes have other GPUs than the plan needs: restarting them")
-        down(project)
+        down(source.project)
 
 
-def _node_offers(project: ClassifierProject) -> list[Offer]:
-    plan = project.plan()
+def _node_offers(source: Deployable) -> list[Offer]:
+    plan = source.plan
     gpus = local_hardware.hardware().gpus
-    if not machines.is_here(project.file.machines):
+    if not machines.is_here(source.file.machines):
         return local_offers(gpus, plan.nodes[0].date)
 
     offers = [plan.offer(node.node_type) for node in plan.nodes]
@@ -75,12 +73,12 @@ def _node_offers(project: ClassifierProject) -> list[Offer]:
 
 
 def plan_for_running_nodes(
-    project: ClassifierProject, nodes: Sequence[Node], notify: Notify, *, checks_gpus: bool
+    source: Deployable, nodes: Sequence[Node], notify: Notify, *, checks_gpus: bool
 ) -> tuple[Plan, FixedNodes]:
     """Return the plan to serve on the Ray nodes that run on this machine, and the node for each of its offers.
 
     Args:
-        project: The project.
+        source: The plan and its settings.
         nodes: The nodes on this machine. The first runs the router and the models without a GPU.
         notify: Receives notes for the user.
         checks_gpus: Whether to load the models first, and move those that cannot use a GPU to the CPU.
@@ -89,18 +87,18 @@ def plan_for_running_nodes(
         Unavailable: If the nodes lack resources that `machines: here` was planned with, or mix GPU types.
     """
     with _all_gpus_visible(nodes):
-        is_here = machines.is_here(project.file.machines)
-        plan = project.plan().model_copy(update={"standbys": ()})
+        is_here = machines.is_here(source.file.machines)
+        plan = source.plan.model_copy(update={"standbys": ()})
         installed = local_hardware.hardware().gpus
         if not is_here:
-            plan = _adapted_plan(project, _gpus_in_ray(plan, installed, nodes), notify, checks_gpus=checks_gpus)
+            plan = _adapted_plan(source, _gpus_in_ray(plan, installed, nodes), notify, checks_gpus=checks_gpus)
             plan = _within_free_cpus(plan, nodes[0])
 
         assigned = {}
         for node_type in dict.fromkeys(p.node_type for p in plan.placements):
             node = _node_for(plan, plan.offer(node_type), nodes, is_mixed=len(installed) > 1)
             if node is None:
-                _refuse_gpu_nodes(project, plan.offer(node_type), nodes)
+                _refuse_gpu_nodes(source, plan.offer(node_type), nodes)
             assigned[node_type] = node
 
     needed_cpus = replica_cpus(plan, assigned)
@@ -113,11 +111,11 @@ def plan_for_running_nodes(
     return plan, FixedNodes(plan, nodes[0], assigned)
 
 
-def _adapted_plan(project: ClassifierProject, gpus: Sequence[GpuGroup], notify: Notify, *, checks_gpus: bool) -> Plan:
-    planned = project.plan()
+def _adapted_plan(source: Deployable, gpus: Sequence[GpuGroup], notify: Notify, *, checks_gpus: bool) -> Plan:
+    planned = source.plan
     plan = on_this_machine(planned, gpus)
 
-    if checks_gpus and (errors := _gpu_errors(project, plan)):
+    if checks_gpus and (errors := _gpu_errors(source, plan)):
         plan = on_this_machine(planned, gpus, cpu_only=errors)
         for error in errors.values():
             notify(str(error))
@@ -128,7 +126,7 @@ def _adapted_plan(project: ClassifierProject, gpus: Sequence[GpuGroup], notify: 
     return plan
 
 
-def _gpu_errors(project: ClassifierProject, plan: Plan) -> dict[str, Unavailable]:
+def _gpu_errors(source: Deployable, plan: Plan) -> dict[str, Unavailable]:
     """Load the models that a plan puts on this machine's GPUs, and return the errors of those that cannot use them."""
     errors = {}
     for placement, member in ((p, member) for p in plan.placements for member in p.members):
@@ -136,7 +134,7 @@ def _gpu_errors(project: ClassifierProject, plan: Plan) -> dict[str, Unavailable
         if placement.api is not None or not offer.accelerators_per_node:
             continue
         try:
-            loaded_on(device_of(offer, 1.0), plan.pool.member(member), plan.pool, project.folder).close()
+            loaded_on(device_of(offer, 1.0), plan.pool.member(member), plan.pool, source.folder).close()
         except Exception as error:
             if is_out_of_memory(error):  # the running version of the service may fill the GPU
                 continue
@@ -202,10 +200,10 @@ def _uses_gpu(plan: Plan, placement: Placement) -> bool:
     return placement.api is None and plan.device(placement).accelerators_per_node > 0
 
 
-def _refuse_gpu_nodes(project: ClassifierProject, offer: Offer, nodes: Sequence[Node]) -> NoReturn:
+def _refuse_gpu_nodes(source: Deployable, offer: Offer, nodes: Sequence[Node]) -> NoReturn:
     """Raise `Unavailable` with the commands that start Ray with this machine's GPUs."""
     device_ids = local_cluster.visible_device_ids()
-    parts = [part for part in _node_offers(project) if part.accelerator in device_ids]
+    parts = [part for part in _node_offers(source) if part.accelerator in device_ids]
     commands = "".join(f"\n  {command}" for command in ["ray stop", *start_commands(parts, device_ids)])
 
     if len(device_ids) > 1:

@@ -1,0 +1,40 @@
+"""Replaces the cascade of a running application, whichever command has deployed it."""
+
+from __future__ import annotations
+
+from ray.serve import Deployment
+
+from coe.cluster.deployment_names import prefix_of
+from coe.deploy import applications
+from coe.deploy.blueprint import Blueprint
+from coe.deploy.bound_updates import replace_cascade
+from coe.deploy.flow import Log, deploy_and_wait
+from coe.deploy.http_proxy import proxy_of
+from coe.utils.private_api import build_app
+
+
+def update_in_place(blueprint: Blueprint, name: str, router: Deployment, command: str, log: Log) -> str:
+    """Deploy a blueprint, and return the application's URL once it answers.
+
+    Args:
+        blueprint: The new version.
+        name: The application's name.
+        router: Its running router, which has the application's `runtime_env`.
+        command: The command to repeat after a failure.
+        log: Receives the progress.
+    """
+    route_prefix = applications.applications()[name].route_prefix
+    url = proxy_of(applications.serve_details()).url(route_prefix)
+
+    environment = dict((router.ray_actor_options or {}).get("runtime_env") or {})
+    environment.pop("working_dir", None)
+
+    if "is_bound" in router.user_config:
+        prefix = prefix_of(router.name)
+        cascade = blueprint.application(is_bound=True, prefix=prefix)
+        replace_cascade(build_app(cascade, name=name, default_runtime_env=environment), prefix, command, log)
+    else:
+        cascade = blueprint.as_update_of(name, environment).application()
+        application = build_app(cascade, name=name, route_prefix=route_prefix, default_runtime_env=environment)
+        deploy_and_wait(application, url, log, command=command)
+    return url

@@ -1,0 +1,86 @@
+"""`coe up --rollback` and `--resume` for a service that another command or clone has deployed.
+
+The application keeps its name, route prefix, environment variables and owner, and Ray Serve keeps its options.
+"""
+
+from __future__ import annotations
+
+from dataclasses import replace
+
+from coe.cost import machines
+from coe.deploy import applications
+from coe.deploy.connection import connected
+from coe.deploy.http_proxy import proxy_of
+from coe.deploy.in_place import update_in_place
+from coe.deploy.local_cluster import default_address
+from coe.deploy.reachability import require_answer
+from coe.deploy.served_plans import find_router, plan_of
+from coe.errors import Command, Unavailable
+from coe.project.classifiers.project import ClassifierProject
+from coe.project.classifiers.serve.deployment import Deployment, fit, locked_service, package
+from coe.project.classifiers.serve.entrance import Entrance
+from coe.project.classifiers.serve.local_plan import is_local
+from coe.project.classifiers.serve.rollback import release_to_deploy
+from coe.project.folder import Notify
+from coe.project.kind import Switch
+from coe.project.running import RunningService, running
+
+
+def switch_in_place(
+    project: ClassifierProject, entrance: Entrance, switch: Switch, address: str | None, notify: Notify
+) -> RunningService | None:
+    """Switch the release of such a service, or return None if the cluster has none."""
+    # Ray leaves the address of a stopped cluster behind, and a service on this machine needs no cluster.
+    is_required = address is not None and not entrance.is_local
+    address = address or default_address()
+    if address is None or not (is_required or _answers(address)):
+        return None
+
+    with connected(address):
+        found = find_router(project.name)
+        if found is None:
+            return None
+
+        name, router = found
+        is_bound = "is_bound" in router.user_config
+        state = running(project)
+        if state is not None and state.application == name and not is_bound:
+            return None
+
+        entrance = replace(
+            entrance,
+            is_local=is_local(plan_of(router)) or machines.is_here(project.file.machines),
+            reads_local_files=is_bound,
+            assumes_direct_ingress=False,
+            has_http=not is_bound,
+        )
+        with (
+            locked_service(project, entrance, notify) as record,
+            release_to_deploy(project, entrance, switch, record, notify) as (source, restored),
+        ):
+            packaged = package(source, fit(source, entrance, notify), entrance, notify)
+            if not is_bound:
+                packaged.blueprint.check_proxy(proxy_of(applications.serve_details()))
+
+            deployment = Deployment(packaged, record, notify, restored)
+            deployment.begin()
+            url = update_in_place(packaged.blueprint, name, router, str(Command("up", f"--{switch}")), notify)
+            deployment.finish(name)
+
+    return _SwitchedService(url=url, address=address, where="cluster", owns_cluster=False, application=name)
+
+
+class _SwitchedService(RunningService):
+    """A service that `coe down` does not stop."""
+
+    def __str__(self) -> str:
+        place = f" at {self.url}/" if self.url else ""
+        return f"Application '{self.application}' is ready{place}\nCosts: {Command('report')}"
+
+
+def _answers(address: str) -> bool:
+    try:
+        require_answer(address)
+    except Unavailable:
+        return False
+    return True

@@ -1,0 +1,271 @@
+"""`coe up` for classifiers: deploys a project's plan and waits until the service answers.
+
+Nothing is rented. The plan is deployed to an existing Ray cluster, and an error names any planned nodes that the
+cluster lacks. With `local`, every model runs on this machine, and the costs are estimates for the planned nodes.
+"""
+
+from __future__ import annotations
+
+import os
+import shlex
+from collections.abc import Iterator, Mapping
+from contextlib import ExitStack
+
+from coe.cluster import node_notes
+from coe.cost import machines
+from coe.deploy import service
+from coe.deploy.build import header
+from coe.deploy.connection import connected
+from coe.deploy.package_reuse import reuse_packages, running_envs
+from coe.errors import Command, Unavailable
+from coe.members.base import make_runner
+from coe.members.deployment_entry import running_applications
+from coe.project.classifiers.deployable import Deployable, deployable, missing_data
+from coe.project.classifiers.project import ClassifierProject
+from coe.project.classifiers.serve.deployment import Deployment, fit, locked_service, package
+from coe.project.classifiers.serve.entrance import Entrance
+from coe.project.classifiers.serve.other_entrances import switch_in_place
+from coe.project.classifiers.serve.replanned import served_plan
+from coe.project.classifiers.serve.rollback import release_to_deploy
+from coe.project.classifiers.serve.serve_config import project_serve_config
+from coe.project.classifiers.serve.target_nodes import Target
+from coe.project.classifiers.serve.this_machine import local_fleet, plan_for_new_nodes, stop_nodes_with_other_gpus
+from coe.project.classifiers.service_record import SharedRecord
+from coe.project.deployed_files import has_file_record
+from coe.project.file import FILE
+from coe.project.folder import Notify, locked
+from coe.project.foreground import find_foreground
+from coe.project.history import pin_notice
+from coe.project.kind import Switch
+from coe.project.other_applications import find_place
+from coe.project.rollout import (
+    CONFIG,
+    change_to,
+    cluster_here,
+    environment,
+    forget_packages,
+    missing_nodes_remedy,
+    no_cluster,
+    refuse_taken_ports,
+    service_of,
+)
+from coe.project.running import STATE, RunningService, Where, running
+from coe.project.shared_serve import join_serve
+from coe.storage import files
+from coe.types import Fleet, Plan
+from coe.web.tokens import TokenList
+
+
+def up(
+    project: ClassifierProject,
+    *,
+    local: bool = False,
+    address: str | None = None,
+    replace: bool = False,
+    switch: Switch | None = None,
+    notify: Notify = lambda _: None,
+) -> RunningService:
+    """Update the plan, deploy it, and return once the service answers. It is safe to call this repeatedly.
+
+    Args:
+        project: The project to serve.
+        local: Run every model on this machine. Without an address, a service that already runs this way stays here.
+        address: The Ray cluster's address. Defaults to `RAY_ADDRESS`.
+        replace: Stop other applications that have this one's name or route prefix.
+        switch: Roll back to the previous release, or end the pin of a rollback. Without an address, either one
+            applies to the running service.
+        notify: Receives progress messages.
+
+    Raises:
+        InvalidInput: There is no previous release, or something that it needs is gone.
+        Unavailable: There is no cluster, or it lacks nodes that the plan needs.
+    """
+    with locked(project, "coe up"):
+        address = address or os.environ.get("RAY_ADDRESS")
+        state = running(project)
+        is_running_here = state is not None and state.where == "local"
+
+        entrance = Entrance(
+            "coe up",
+            is_local=local or _has_machines_here(project) or (address is None and is_running_here),
+            node_remedy=f"{missing_nodes_remedy()}.",
+            is_strict=True,
+            ends_pin=switch == "resume",
+            awaits_ray_serve=switch != "rollback",
+            reads_local_files=True,
+            assumes_direct_ingress=True,
+        )
+
+        if switch is not None:
+            address = address or (None if state is None else state.address)
+            may_be_another_commands = not (local or replace or (state is not None and state.owns_cluster))
+            if may_be_another_commands and (switched := switch_in_place(project, entrance, switch, address, notify)):
+                return switched
+            if address is None or entrance.is_local:
+                _refuse_foreground(project, switch)
+
+        if entrance.is_local:
+            return _deploy_here(project, entrance, switch, replace=replace, notify=notify)
+        return _deploy_to_cluster(project, entrance, switch, address, replace=replace, notify=notify)
+
+
+def _has_machines_here(project: ClassifierProject) -> bool:
+    return project.file.machines == (machines.LAPTOP,) or machines.is_here(project.file.machines)
+
+
+def _refuse_foreground(project: ClassifierProject, switch: Switch) -> None:
+    if (foreground := find_foreground(project.cache)) is not None:
+        raise Unavailable(
+            f"{foreground}, on a Ray that only it can change. To stop it, {foreground.how_to_stop}. Then run: "
+            f"{Command('up', '--local', f'--{switch}')}"
+        )
+
+
+def _deploy_to_cluster(
+    project: ClassifierProject,
+    entrance: Entrance,
+    switch: Switch | None,
+    address: str | None,
+    *,
+    replace: bool,
+    notify: Notify,
+) -> RunningService:
+    if address is None:
+        with release_to_deploy(project, entrance, switch, SharedRecord(project), notify) as (source, _):
+            raise Unavailable(no_cluster({node.node_type: node.count for node in source.plan.nodes}))
+
+    with ExitStack() as stack:
+        try:
+            stack.enter_context(connected(address))
+        except Unavailable:
+            # An error in the project comes first, and has its own exit code.
+            if switch is None and not missing_data(project) and not pin_notice(project.cache):
+                deployable(project)
+            raise
+
+        record = stack.enter_context(locked_service(project, entrance, notify))
+        source, restored = stack.enter_context(release_to_deploy(project, entrance, switch, record, notify))
+
+        packaged = package(source, fit(source, entrance, notify), entrance, notify)
+        return _submit(
+            Deployment(packaged, record, notify, restored), address, "cluster", replace=replace, notify=notify
+        )
+
+
+def _deploy_here(
+    project: ClassifierProject, entrance: Entrance, switch: Switch | None, *, replace: bool, notify: Notify
+) -> RunningService:
+    """Deploy to a cluster on this machine, and start that cluster if it is not running."""
+    refuse_taken_ports(project)
+
+    with (
+        locked_service(project, entrance, notify) as record,
+        release_to_deploy(project, entrance, switch, record, notify) as (source, restored),
+    ):
+        where: Where = "simulated" if source.file.machines == (machines.LAPTOP,) else "local"
+        plan = source.plan if where == "simulated" else plan_for_new_nodes(source, notify)
+        _check_prerequisites(source, plan, where)
+
+        fleet = _planned_nodes(plan) if where == "simulated" else local_fleet(source)
+        if where == "local":
+            stop_nodes_with_other_gpus(source, fleet, notify)
+
+        with cluster_here(project, fleet, notify) as address, connected(address):
+            matching = service.matching(plan)
+            if matching.missing():
+                raise Unavailable(f"{node_notes.shortage(matching)} {entrance.node_remedy}")
+
+            packaged = package(source, Target(matching.plan, matching, is_local=True), entrance, notify)
+            return _submit(
+                Deployment(packaged, record, notify, restored), address, where, replace=replace, notify=notify
+            )
+
+
+def _submit(deployment: Deployment, address: str, where: Where, *, replace: bool, notify: Notify) -> RunningService:
+    """Deploy as an application that `coe down` stops, and return once it answers."""
+    project = deployment.packaged.source.project
+    plan = deployment.packaged.target.plan
+    config = deployment.blueprint.config
+    assert config is not None
+
+    previous = running(project)
+    name = find_place(project, address, _identifying_plan(deployment), previous, replace=replace, log=notify)
+    application = config["applications"][0]
+    application |= {"name": name, "runtime_env": environment()}
+    join_serve(project, config, address, replace=replace, notify=notify)
+
+    # Unchanged deployments keep the packages that they are running from.
+    args = application["args"]
+    args |= reuse_packages(plan, deployment.blueprint.args.code, deployment.blueprint.digests, running_envs(name))
+
+    deployment.begin()
+    notify("deploying the models and the router")
+    state = service_of(config, address, where, owns_cluster=where != "cluster")
+    try:
+        state = change_to(project, config, state, notify)
+    except Unavailable:
+        if previous is not None and previous.address == address and _is_ready(state):
+            files.write(project.cache.path(STATE), previous)
+        raise
+
+    comment = "".join(f"# {line}\n" for line in [*header(plan).splitlines(), *_portability_notes(args["code"])])
+    files.write_text(project.cache.path(CONFIG), comment + files.to_yaml(config))
+    forget_packages(project, args["code"])
+
+    deployment.finish(name)
+    return state
+
+
+def _identifying_plan(deployment: Deployment) -> Plan:
+    """Return a plan by whose models the project's application is recognized, even if all of them are being replaced."""
+    project = deployment.packaged.source.project
+    served = served_plan(project)
+
+    return served if served is not None and has_file_record(project, served) else deployment.packaged.target.plan
+
+
+def _check_prerequisites(source: Deployable, plan: Plan, where: Where) -> None:
+    """Raise `InvalidInput` if the settings cannot be served, or if the tokens file or an API key is missing."""
+    project_serve_config(source, plan, where, None)
+
+    if (tokens := source.file.service.access.tokens) is not None:
+        TokenList(source.folder / tokens)
+
+    for placement in plan.placements:
+        if placement.api is not None and not placement.calls_deployment:
+            make_runner(plan.pool.member(placement.member), plan.pool, source.folder).load()  # sends no request
+
+    for member in running_applications(plan):
+        raise Unavailable(
+            f"{member.name} is the application '{member.options['application']}' of another Ray cluster than the one "
+            f"that coe would start here. Deploy to that cluster: `{Command('up', '--address', 'ADDRESS')}`, or on one "
+            f"machine `serve run coe.serve:app project={shlex.quote(str(source.project.folder))} local=true`"
+        )
+
+
+def _is_ready(state: RunningService) -> bool:
+    status = service.ask(f"{state.url}/readyz", from_head=service.head() != "")[0]
+    return status == 200
+
+
+def _portability_notes(code: Mapping[str, str]) -> Iterator[str]:
+    """Yield comment lines on which clusters can run a Serve config whose deployments have their code at these URIs."""
+    if any(uri.startswith("gcs://") for uri in code.values()):
+        yield (
+            "Code and weights are stored in the cluster that `coe up` deployed to. To run this file on other clusters,"
+        )
+        yield f"set a shared location in {FILE}: `service: {{code: s3://bucket/coe}}`"
+    elif code:
+        yield f"It runs on any Ray cluster whose nodes can read {', '.join(sorted(set(code.values())))}"
+
+
+def _planned_nodes(plan: Plan) -> Fleet:
+    """Return only the simulated nodes that the plan uses, because every node takes a second to start."""
+    fleet = machines.laptop()
+    counts = {node.node_type: node.count for node in plan.nodes}
+    nodes = tuple(
+        node.model_copy(update={"count": counts[node.offer.node_type]})
+        for node in fleet.nodes
+        if node.offer.node_type in counts
+    )
+    return fleet.model_copy(update={"nodes": nodes})

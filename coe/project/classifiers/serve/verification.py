@@ -1,0 +1,82 @@
+"""Queries the models of a service that has just been deployed."""
+
+from __future__ import annotations
+
+from collections.abc import Mapping
+
+from coe.deploy.smoke_check import faults, self_check_alerts, with_served_model
+from coe.errors import Command, InvalidInput, Unavailable
+from coe.members.checks.self_check import Samples, sample_file
+from coe.members.checks.synthetic_rows import synthetic_rows
+from coe.project.classifiers.deployable import Deployable
+from coe.project.classifiers.project import ClassifierProject
+from coe.project.classifiers.serve.target_nodes import Target
+from coe.project.folder import Notify
+from coe.types import Plan
+
+
+def verify_service(source: Deployable, target: Target, samples: Samples, application: str, notify: Notify) -> None:
+    """Raise `Unavailable` if the deployed models fail, or contradict their certificate."""
+    plan = target.plan
+    withheld_reason = "" if target.is_local else source.data.withheld_reason
+
+    if source.results is not None and not withheld_reason:
+        _run_smoke_test(source.results, plan, application)
+        _compare_with_log(source.results, plan, application, notify)
+    else:
+        _run_synthetic_smoke_test(plan, application, samples)
+        _note_uncompared_log(source, plan, notify)
+
+    for alert in self_check_alerts(application, plan) if samples.texts else ():
+        notify(alert)
+
+
+def _reason_to_send_no_rows(source: Deployable) -> str:
+    if source.data.missing:
+        return f"{source.data.missing} is not on this machine"
+    return "this is an earlier release" if source.results is None else source.data.withheld_reason
+
+
+def _run_smoke_test(project: ClassifierProject, plan: Plan, application_name: str) -> None:
+    """Send a row to the deployed models, and raise `Unavailable` if any of them fails."""
+    _raise_faults(faults(application_name, plan, project.data.x[:1], project.predictions()), "a row of the data")
+
+
+def _run_synthetic_smoke_test(plan: Plan, application_name: str, samples: Samples) -> None:
+    """Raise `Unavailable` if a deployed model fails on a synthetic input that it accepted on this machine."""
+    if samples.texts and samples.origin == "synthetic":
+        errors = faults(application_name, plan, synthetic_rows(plan.pool, 1))
+        _raise_faults({m: error for m, error in errors.items() if sample_file(m) in samples.texts}, "a synthetic input")
+
+
+def _raise_faults(errors: Mapping[str, str], item: str) -> None:
+    if errors:
+        details = "; ".join(f"{member} raised {error}" for member, error in errors.items())
+        raise Unavailable(f"the service is running, but {details} on {item}. Fix the error, then run: {Command('up')}")
+
+
+def _note_uncompared_log(source: Deployable, plan: Plan, notify: Notify) -> None:
+    """Say that a deployed model is not compared with its logged answers, unless that has been done on this machine."""
+    name = plan.workload.reference
+    if name not in plan.cascade.members or not plan.pool.member(name).logged:
+        return
+
+    log = None if source.results is None else source.results.stages.students.log
+    if log is None or not log.comparison().rows:
+        reason = _reason_to_send_no_rows(source)
+        notify(f"the certificate rests on the log: the deployed {name} is not compared with it, because {reason}")
+
+
+def _compare_with_log(project: ClassifierProject, plan: Plan, application_name: str, notify: Notify) -> None:
+    """Compare the deployed reference model with its logged answers, unless that has been done."""
+    log = project.stages.students.log
+    if log is None or log.comparison().rows:
+        return
+
+    try:
+        with_served_model(application_name, plan, plan.workload.reference, log.compare_deployed)
+    except TimeoutError:
+        notify(f"{plan.workload.reference} did not answer in time")
+    except InvalidInput as error:
+        raise Unavailable(f"the certificate does not hold, so stop the service ({Command('down')}). {error}") from None
+    notify(log.describe())

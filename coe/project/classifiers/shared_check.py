@@ -1,0 +1,90 @@
+"""`coe check` in one of several clones: it starts from the service's record, and adds its results to it."""
+
+from __future__ import annotations
+
+from contextlib import suppress
+from dataclasses import replace
+
+from coe.cascade.certificates import is_certified_on
+from coe.cascade.certify import CERTIFICATION_SPLIT
+from coe.errors import CoeError
+from coe.members.code import fingerprint
+from coe.project.classifiers.check.result import Check
+from coe.project.classifiers.deployable import has_live_data, missing_data, recorded_deployment
+from coe.project.classifiers.live.observing import observe_service
+from coe.project.classifiers.live.refutation import live_evidence
+from coe.project.classifiers.project import ClassifierProject
+from coe.project.classifiers.service_record import is_record_open, shared_record
+from coe.project.classifiers.shared_results import collect_results, read_results, share_observations
+from coe.project.history import pin_notice
+from coe.project.kind import Load, WhatIf
+from coe.project.on_cluster import collect, last_served
+from coe.types.notes import Note, with_code
+
+
+def check_with_record(project: ClassifierProject, load: Load, what_if: WhatIf, *, is_brief: bool) -> Check:
+    """Check a project with all that its service has learned. A record that is out of reach is only a warning."""
+    problems = _exchange_record(project)
+    notes = list(with_code("release_pinned", [pin_notice(project.cache)]))
+
+    if missing_data(project) and has_live_data(project) and load is None and not what_if:
+        check = _recorded_check(project)
+    else:
+        notes = [*observe_service(project, project.stages), *notes]
+        check = project.estimate(load=load, what_if=what_if, is_brief=is_brief)
+        if not is_record_open(project) and _add_results(project) and not problems:
+            problems = _exchange_record(project)
+
+    return replace(check, notes=(*notes, *with_code("record_unreachable", problems), *check.notes))
+
+
+def _exchange_record(project: ClassifierProject) -> list[str]:
+    """Merge and publish the record, and return the warnings."""
+    warnings: list[str] = []
+    with shared_record(project, "coe check", warnings.append, waits=False):
+        pass
+
+    texts = (warning.removeprefix("warning: ") for warning in warnings)
+    return [text[0].upper() + text[1:] for text in texts]
+
+
+def _add_results(project: ClassifierProject) -> bool:
+    """Add a check's results to the record in `.coe`, and return whether any are new."""
+    with suppress(CoeError, OSError):  # a read-only folder
+        before = read_results(project.cache)
+        if _is_served_version(project):
+            share_observations(project.cache)
+        return collect_results(project)[0] != before
+    return False
+
+
+def _is_served_version(project: ClassifierProject) -> bool:
+    """Return whether the project has the served models, rows and types. A check drops the measurements of others."""
+    served = last_served(project.cache)
+    if served is None:
+        return False
+
+    current = {member.name: fingerprint(member, project.folder) for member in project.pool.members}
+    listed_types = {offer.node_type for offer in project.prices.offers}
+    return (
+        all(current.get(name) == served.pool.member(name).sha256 for name in served.cascade.members)
+        and all(placement.node_type in listed_types for placement in served.placements)
+        and is_certified_on(served.cascade.unmonitored, project.predictions().split(CERTIFICATION_SPLIT))
+    )
+
+
+def _recorded_check(project: ClassifierProject) -> Check:
+    """Show the plan that another clone has certified on its live sample, with the audits since."""
+    plan = recorded_deployment(project).plan
+    with suppress(CoeError):
+        collect(project, is_optional=True)
+
+    live = live_evidence(project, plan)
+    text = (
+        f"This is the plan of the clone that has {missing_data(project)}. The models and settings are unchanged, so it "
+        "can be deployed from here. Only that clone can plan again, also for new measurements."
+    )
+    notes = (Note("recorded_plan", text), *filter(None, [live.warning]))
+    return Check(
+        project.name, plan, None, notes=notes, is_written=bool(project.file.cascade), refutation=live.refutation
+    )
