@@ -1,6 +1,6 @@
 """Measure how often certificates are wrong, by resampling a population with known error rates.
 
-    python -m benchmarks.classifiers.coverage [--resamples 1000] [--data FOLDER | --groups] [--json OUT]
+    python -m benchmarks.classifiers.coverage [--resamples 1000] [--data FOLDER | --groups | --edits] [--json OUT]
 
 The population is simulated models with correlated errors, or with --data the recorded predictions of real models (a
 folder as for `benchmarks.classifiers.cascades`). The sequence of thresholds is fixed on other items. Each resample is certified
@@ -12,6 +12,9 @@ each class` limits the loss of accuracy and of each class's recall, and is wrong
 voter` tests the reduced cascades, on a fifth of the resamples: see `benchmarks.classifiers.coverage_reduced`.
 
 With --groups, the rows come in groups of equal and unequal sizes: see `benchmarks.classifiers.coverage_groups`.
+
+`excess, edited costs` counts whole histories of edits, and --edits runs only those: see
+`benchmarks.classifiers.coverage_edits`.
 """
 
 from __future__ import annotations
@@ -23,6 +26,7 @@ from pathlib import Path
 
 import numpy as np
 
+from benchmarks.classifiers.coverage_edits import wrong_histories
 from benchmarks.classifiers.coverage_groups import covered_with_groups
 from benchmarks.classifiers.coverage_reduced import covered_without_voters
 from benchmarks.figures import publish
@@ -202,6 +206,15 @@ def covered_by_both(items: int, resamples: int, rng: np.random.Generator) -> dic
     return _row("excess, both searches", items, resamples, wrong, certified, naive_wrong)
 
 
+def covered_with_edits(histories: int) -> list[dict[str, object]]:
+    """Return the share of histories of edited costs in which any certificate is wrong, for each sample size."""
+    rng = np.random.default_rng(15)
+    return [
+        _row("excess, edited costs", items, histories, *wrong_histories(items, histories, DELTA, rng))
+        for items in SIZES[1:]
+    ]
+
+
 def main() -> None:
     """Measure and publish."""
     parser = argparse.ArgumentParser(description=__doc__, formatter_class=argparse.RawDescriptionHelpFormatter)
@@ -209,8 +222,12 @@ def main() -> None:
     rows = parser.add_mutually_exclusive_group()
     rows.add_argument("--data", type=Path, help="recorded predictions instead of simulated ones")
     rows.add_argument("--groups", action="store_true", help="simulated rows that come in groups")
+    rows.add_argument("--edits", action="store_true", help="only the histories of edited costs")
     parser.add_argument("--json", metavar="OUT")
     args = parser.parse_args()
+    if args.edits:
+        publish("coverage with edits", covered_with_edits(args.resamples), args.json)
+        return
     gates, world, reference = recorded(args.data) if args.data else simulated()
     rng = np.random.default_rng(13)
     if args.groups:
@@ -228,6 +245,7 @@ def main() -> None:
         for items in SIZES:
             published.append(covered_by_both(items, args.resamples, rng))
         published += covered_without_voters(DELTA, max(1, args.resamples // 5), np.random.default_rng(14))
+        published += covered_with_edits(args.resamples)
     publish("coverage", published, args.json)
 
 

@@ -86,7 +86,7 @@ def bound_all(front: Front, predictions: PredictionTable, looks: Looks | None = 
     sample = held_out_sample(front, predictions)
     cascades = [point.cascade for point in front.candidates]
 
-    guarantee = Guarantee(front.reference, 0.0, "error", front.max_class_loss or {})
+    guarantee = Guarantee.from_front(front)
 
     looks = looks or Looks()
     attempt = attempt_fingerprint(cascades, sample, guarantee)

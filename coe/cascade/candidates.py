@@ -236,8 +236,8 @@ def most_promising_sequence(
     """
 
     def expected_cost(points: Sequence[tuple[float, float]], bias: float) -> float:
-        debiased = [(margin - bias, cost) for margin, cost in points]
-        return _expected_certified_cost(debiased, reference_cost, test.delta)
+        scored = [(margin - bias + ndtri(test.delta), cost) for margin, cost in points]
+        return expected_certified_cost(scored, reference_cost)
 
     selection_bias = _SELECTION_BIAS if were_models_selected else 0.0
     fit_bias = (_FIT_BIAS_ROWS / test.searched_rows) ** 0.5
@@ -247,16 +247,17 @@ def most_promising_sequence(
     return "pooled" if expected_cost(pooled, 0.0) < expected_cost(candidates, selection_bias) else "candidates"
 
 
-def _expected_certified_cost(points: Sequence[tuple[float, float]], reference_cost: float, delta: float) -> float:
+def expected_certified_cost(points: Sequence[tuple[float, float]], reference_cost: float) -> float:
     """Return the expected cost of the cheapest point that passes on new rows, in the normal approximation.
 
-    Each point is a pair of safety margin and cost. If a point passes, all safer ones are assumed to pass too.
+    Each point is a pair: the part of its safety margin beyond what its test requires, and its cost. If a point passes,
+    all safer ones are assumed to pass too.
     """
     expected_cost = reference_cost
     lowest_cost = reference_cost
     for margin, cost in sorted(points, reverse=True):
         if cost < lowest_cost:
-            pass_probability = float(ndtr((margin + ndtri(delta)) / _MARGIN_DEVIATION))
+            pass_probability = float(ndtr(margin / _MARGIN_DEVIATION))
             expected_cost -= (lowest_cost - cost) * pass_probability
             lowest_cost = cost
 

@@ -174,6 +174,12 @@ def initial_levels(front: Front, level: float) -> list[float]:
         candidate_levels[0] = FIRST_CANDIDATE_SHARE * level
         candidate_levels[preferred] += level - candidate_levels[0]
 
+    # The simple cascades get half of the smaller share, so that the most promising sequence loses no power.
+    if front.simple_candidates:
+        smaller = min(filter(any, (candidate_levels, path_levels)), key=sum)
+        smaller[:] = [share / 2 for share in smaller]
+        candidate_levels[-front.simple_candidates] = sum(smaller)
+
     return [*candidate_levels, *path_levels]
 
 

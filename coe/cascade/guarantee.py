@@ -62,6 +62,8 @@ class Guarantee:
     @classmethod
     def from_front(cls, front: Front) -> Guarantee:
         """Return the guarantee that a front was searched for."""
+        if front.is_for_budget:
+            return cls(front.reference, 0.0, "error", front.max_class_loss or {})
         return cls(front.reference, front.epsilon, front.claim, front.max_class_loss or {}, front.strata_limits)
 
     def test(self, answer: IntArray, sample: PredictionTable, level: float) -> Outcome:

@@ -70,7 +70,12 @@ class ThresholdPath:
 
 
 def best_threshold_path(
-    prepared: PreparedSample, claim: Claim, test: PlannedTest, gates: GateLearner | None = None
+    prepared: PreparedSample,
+    claim: Claim,
+    test: PlannedTest,
+    gates: GateLearner | None = None,
+    *,
+    is_simple: bool = False,
 ) -> ThresholdPath:
     """Return the path of the most promising layout.
 
@@ -82,12 +87,13 @@ def best_threshold_path(
         claim: The risk that the guarantee bounds.
         test: The certificate's test of that risk.
         gates: Fits learned gates, which are then tried in place of the first tier's margin.
+        is_simple: Whether to allow only one model before the reference model.
     """
     if prepared.sample.probs is None:
         return ThresholdPath()
 
     search = _LayoutSearch(prepared, claim, test, gates)
-    layouts = search.layouts()
+    layouts = search.simple_layouts() if is_simple else search.layouts()
     max_cost_per_1k = _MAX_COST_SHARE * 1000 * prepared.unit_costs()[prepared.reference]
 
     # The strictest threshold loses nothing, so it suits any limit on the loss. But it also gains nothing.
@@ -114,6 +120,12 @@ class _LayoutSearch:
         cheap = [model for model in prepared.ranked if self._unit_cost[model] < self._reference_cost]
         self._twins = _student_twins(sorted(cheap, key=self._unit_cost.__getitem__))
         self._models = [model for model in cheap if model not in self._twins.values()]
+
+    def simple_layouts(self) -> list[_Layout]:
+        """Return the layouts of one model, the most promising first."""
+        models = self._models if "margin" in self._rules else []
+        layouts = (self._forecast([self._scorer.score((model,), "margin")]) for model in models)
+        return sorted((layout for layout in layouts if len(layout.steps)), key=lambda layout: layout.expected_cost)
 
     def layouts(self) -> list[_Layout]:
         """Return the layouts, the most promising first."""

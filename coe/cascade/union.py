@@ -33,7 +33,7 @@ def united_front(first: Front, second: Front) -> Front:
         return min_safety_margin(point, second.claim, second.epsilon)
 
     missing.sort(key=safety_margin, reverse=True)
-    added = [_repriced(missing[index], second) for index in sorted(evenly_spaced(len(missing), _MAX_ADDED))]
+    added = [at_costs_of(missing[index], second) for index in sorted(evenly_spaced(len(missing), _MAX_ADDED))]
     candidates = sorted((*second.candidates, *added), key=safety_margin, reverse=True)
     return second.model_copy(update={"candidates": tuple(candidates), "evaluated": first.evaluated + second.evaluated})
 
@@ -56,6 +56,7 @@ def _models(point: FrontPoint) -> tuple[frozenset[str], ...]:
     return tuple(frozenset(tier.members) for tier in point.cascade.tiers)
 
 
-def _repriced(point: FrontPoint, front: Front) -> FrontPoint:
+def at_costs_of(point: FrontPoint, front: Front) -> FrontPoint:
+    """Return a point of another search with its cost at a front's unit costs."""
     cost = sum(calls * front.unit_cost[member] for member, calls in point.stats.calls.items())
     return point.model_copy(update={"cost_per_1k": 1000 * cost})

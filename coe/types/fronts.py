@@ -118,6 +118,8 @@ class Front(ExtendedModel):
         is_for_budget: Whether `candidates` range from the cheapest to the most accurate, each to get a lower bound on
             its accuracy. `epsilon` then has no effect.
         current_model: The most expensive model, if no reference was named. Recall is also compared with it.
+        simple_candidates: The number of `candidates`, at their end, that have one model before the reference model and
+            are tested as a sequence of their own (`coe.cascade.simple_path`).
 
     >>> front = coe.open(".").front()
     >>> front.points[0].cost_per_1k < front.points[-1].cost_per_1k
@@ -131,6 +133,7 @@ class Front(ExtendedModel):
         "is_for_budget",
         "path_share",
         "current_model",
+        "simple_candidates",
     )
     kind: Literal["front"] = "front"
     version: Literal[2] = 2
@@ -158,6 +161,7 @@ class Front(ExtendedModel):
     chosen_on: ItemHashes | None = None
     is_for_budget: bool = False
     current_model: Name | None = None
+    simple_candidates: Count = 0
 
     @property
     def alone(self) -> FrontPoint:

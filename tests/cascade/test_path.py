@@ -8,7 +8,7 @@ import sys
 import numpy as np
 import pytest
 
-from coe.cascade.candidates import _expected_certified_cost
+from coe.cascade.candidates import expected_certified_cost
 from coe.cascade.certificates import verify_certificate
 from coe.cascade.certify import certify, certify_all
 from coe.cascade.evaluate import route
@@ -105,4 +105,4 @@ def test_expected_certified_cost_matches_simulation() -> None:
     safety, cost = np.array([4.0, 2.5, 2.0, 1.0]), np.array([0.8, 0.5, 0.6, 0.2])
     searched, tested = np.random.default_rng(0).normal(size=(2, 100_000, 1))
     drawn = np.where(safety - searched + tested >= 1.645, cost, 1.0).min(axis=1).mean()
-    assert _expected_certified_cost(list(zip(safety, cost, strict=True)), 1.0, 0.05) == pytest.approx(drawn, abs=0.005)
+    assert expected_certified_cost(list(zip(safety - 1.645, cost, strict=True)), 1.0) == pytest.approx(drawn, abs=0.005)

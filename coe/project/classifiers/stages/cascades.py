@@ -1,7 +1,8 @@
 """The stage that finds and certifies a project's cascades. Pareto fronts are cached in `.coe`.
 
 The candidates come from a search, or from the explicit cascade that the key `cascade` describes. Every certification
-is recorded by `ErrorBudget`, because repeated tests on the same rows share one budget.
+is recorded by `ErrorBudget`, because repeated tests on the same rows share one budget. After a change of costs, the
+cascades of earlier searches stay certified; see `coe.cascade.retesting`.
 """
 
 from __future__ import annotations
@@ -9,6 +10,7 @@ from __future__ import annotations
 import hashlib
 import math
 from collections.abc import Callable, Collection, Mapping, Sequence
+from contextlib import suppress
 from dataclasses import replace
 from functools import cached_property, partial
 from pathlib import Path
@@ -19,20 +21,23 @@ from coe.cascade.accuracy_bounds import bound_all, with_ladder
 from coe.cascade.candidates import with_cpu_student
 from coe.cascade.certify import CERTIFICATION_SPLIT, certify_all
 from coe.cascade.reduced import ReducedCascades
+from coe.cascade.retesting import attempt_of, fronts_to_certify, repriced_points, tested_points, united_results
 from coe.cascade.rules import rule
 from coe.cascade.search import SPLIT, budget_choices, search
+from coe.cascade.simple_path import with_simple_path
 from coe.cascade.space import AGREEMENT_RULES, Space, last_tier_rule
 from coe.cascade.thresholds import threshold_front
 from coe.cascade.union import united_front
 from coe.cascade.user_defined import WrittenCascade, WrittenTier
 from coe.cost.calls import CallCosts
-from coe.errors import InvalidInput
+from coe.errors import CoeError, InvalidInput
 from coe.members.code import make_importable
 from coe.methods.gate_learner import LogisticGateLearner
 from coe.planner.call_prices import call_prices
 from coe.project.cache import digest
 from coe.project.classifiers.keys.cascade_key import parse_tiers
 from coe.project.classifiers.stages.distillation import Distillation
+from coe.project.classifiers.stages.earlier_fronts import COSTS, earlier_fronts, keep_replaced_front
 from coe.project.classifiers.stages.error_budget import ErrorBudget
 from coe.project.classifiers.stages.missing_students import check_students_exist
 from coe.project.classifiers.stages.no_gain import no_gain
@@ -60,8 +65,6 @@ SAME_COST_RATIO = 1.5
 MAX_CONFIGURATIONS = 2e8
 """The size of a search, which allows about a dozen models. Of more, it tries large tiers only for the most useful."""
 
-_COSTS = "costs of calls"
-
 
 class Cascades:
     """The cascades of a project that meet its accuracy guarantee."""
@@ -81,6 +84,7 @@ class Cascades:
         self._predictions = predictions
         self._timings = timings
         self._requirements = requirements
+        self._reduced: dict[str, ReducedCascades] = {}
 
     def certified(self) -> tuple[Cascade, ...]:
         """Return the certified cascades, from the cheapest to the reference model alone.
@@ -109,17 +113,20 @@ class Cascades:
 
         *passed, reference = self._certify(front)
         if front.candidates and not passed:
-            raise self._not_certified(front, reference)
+            raise self._not_certified(self._fronts_to_certify(front)[-1], reference)
         return tuple(passed) or (reference,)
 
     def certify_without(self, cascade: Cascade, without: Collection[str]) -> Cascade | None:
         """Return one of the `certified` cascades without some models, or None if it cannot meet the guarantee."""
-        front = self._tested_front
+        front = self._front_of(cascade)
         if front.is_for_budget:  # a budget has no limit to test it against
             return None
 
         def compute() -> Cascade | None:
-            return self._reduced.certify(cascade, without)
+            key = front.fingerprint()
+            if key not in self._reduced:
+                self._reduced[key] = ReducedCascades(front, self._predictions.table())
+            return self._reduced[key].certify(cascade, without)
 
         if not _has_built_in_rules(front):
             return compute()
@@ -129,15 +136,18 @@ class Cascades:
         inputs = (front, self._predictions.table(), cascade, absent)
         return stored_result(self._project.cache, name, Cascade | None, inputs, compute)
 
-    @cached_property
-    def _tested_front(self) -> Front:
-        """The front that `certified` tests."""
-        is_pasted = bool(self._project.file.cascade) and self._explicit_cascade_in(FRONT_FILE) is not None
-        return files.read(self._project.cache.path(FRONT_FILE), Front) if is_pasted else self.candidate_front()
+    def _front_of(self, cascade: Cascade) -> Front:
+        """Return the first front that has tested one of the `certified` cascades."""
+        for front in self._tested_fronts:
+            if any(point.cascade.tiers == cascade.tiers for point in tested_points(front)):
+                return front
+        return self._tested_fronts[-1]
 
     @cached_property
-    def _reduced(self) -> ReducedCascades:
-        return ReducedCascades(self._tested_front, self._predictions.table())
+    def _tested_fronts(self) -> list[Front]:
+        """The fronts that `certified` has tested."""
+        is_pasted = bool(self._project.file.cascade) and self._explicit_cascade_in(FRONT_FILE) is not None
+        return self._recorded_fronts(FRONT_FILE if is_pasted else self._front_file) or [self.candidate_front()]
 
     def _explicit_ladder(self, front: Front) -> tuple[Cascade, ...]:
         """Return the configurations of the explicit cascade that meet the limits on recall, for a budget."""
@@ -197,6 +207,17 @@ class Cascades:
         inputs = {"cascade": digest(*self._explicit_tiers())}
         return self._cached_front(EXPLICIT_FRONT_FILE, inputs, self._explicit_front)
 
+    def plotted_front(self) -> Front:
+        """Return `candidate_front` with the candidates of earlier searches too, at the current costs."""
+        front = self.candidate_front()
+        earlier = self._earlier_fronts(self._front_file)
+        points = (point for other in earlier for point in repriced_points(other, front.unit_cost))
+        return front.model_copy(update={"candidates": (*points, *front.candidates)})
+
+    @property
+    def _front_file(self) -> str:
+        return EXPLICIT_FRONT_FILE if self._project.file.cascade else FRONT_FILE
+
     def _explicit_front(self) -> Front:
         workload = self._requirements.workload()
         written = self._explicit_cascade()
@@ -224,7 +245,12 @@ class Cascades:
 
         front = united_front(*fronts) if len(fronts) > 1 else fronts[0]
         has_gpus = any(offer.accelerators_per_node for offer in self._pricing.hardware.profiled.offers)
-        return with_cpu_student(front) if has_gpus else front
+        front = with_cpu_student(front) if has_gpus else front
+
+        # With students, the smaller share of the level is for those that may replace a GPU.
+        if self._project.file.trains_students:
+            return front
+        return with_simple_path(front, table, in_small_batches, Space(rules=self._searched_rules(table)))
 
     def _search_at(self, table: PredictionTable, costs: CallCosts, workload: Workload) -> Front:
         project = self._project
@@ -244,7 +270,7 @@ class Cascades:
             )
 
         # A cascade that costs more than the reference model alone saves nothing, unless accuracy is worth money.
-        pays_for_accuracy = (workload.seeks_accuracy or workload.mistake_usd is not None) and not workload.is_label_free
+        pays_for_accuracy = _pays_for_accuracy(workload)
         is_searched = table.splits == SPLIT
         reference_cost = costs.rows(is_searched).of([workload.reference], int(is_searched.sum())).mean()
         space = Space(
@@ -282,10 +308,10 @@ class Cascades:
             return AGREEMENT_RULES
         return self._allowed_rules
 
-    def unit_costs(self) -> dict[str, float]:
-        """Return the mean cost of a call to each model."""
+    def unit_costs(self, batch: float | None = None) -> dict[str, float]:
+        """Return the mean cost of a call to each model, by default at its cheapest batch size."""
         table = self._predictions.table()
-        costs = self._call_costs(table, self._requirements.workload(), batch=None).of(table.members, len(table))
+        costs = self._call_costs(table, self._requirements.workload(), batch).of(table.members, len(table))
         return dict(zip(table.members, costs.mean(axis=0).tolist(), strict=True))
 
     def _call_costs(
@@ -312,7 +338,7 @@ class Cascades:
         if workload.mistake_usd is not None:
             costs.append(b"mistakes")
 
-        inputs = {**self._certificate_inputs(), _COSTS: hashlib.sha256(b"".join(costs)).hexdigest(), **extra_inputs}
+        inputs = {**self._certificate_inputs(), COSTS: hashlib.sha256(b"".join(costs)).hexdigest(), **extra_inputs}
         if self._project.file.escalate_on != "uncertainty":
             inputs["escalate_on"] = self._project.file.escalate_on
         if workload.budget_keeps_limit and not workload.is_label_free:
@@ -323,12 +349,19 @@ class Cascades:
         # Another release may have other timings and prices, and find other cascades. Testing those would spend more of
         # the error budget, so only a later change of the costs starts a new search.
         cache = self._project.cache
-        cache.adopt(name, inputs, despite=_COSTS)
-        return cache.get(name, inputs, compute=compute, read=self._read_front, write=files.write)
+        cache.adopt(name, inputs, despite=COSTS)
+
+        def search_again() -> Front:
+            keep_replaced_front(cache, name, inputs, self._recorded_attempt)
+            return compute()
+
+        return cache.get(name, inputs, compute=search_again, read=self._read_front, write=files.write)
 
     def _read_front(self, path: Path) -> Front:
         """Read a cached front. If its learned gate has been deleted, the error makes the cache search again."""
-        front = files.read(path, Front)
+        return self._with_gates_loaded(files.read(path, Front))
+
+    def _with_gates_loaded(self, front: Front) -> Front:
         if self._learns_gates:
             for name in {point.cascade.tiers[0].rule for point in front.path}:
                 rule(name)
@@ -337,14 +370,56 @@ class Cascades:
     # --- Certification ------------------------------------------------------------------------------------------------
 
     def _certify(self, front: Front) -> tuple[Cascade, ...]:
-        """Test a front's cascades, record the test, and return those that pass."""
+        """Return the cascades that pass, of a front and of those that it has replaced. A new test is recorded."""
         budget = self._error_budget()
-        passed = self._test(front, budget.looks, "certified")
+        passed = self._test_all(self._fronts_to_certify(front), front, budget.looks, "certified")
 
-        certificate = passed[0].certificate
-        assert certificate is not None
-        budget.record(certificate.looks)
+        budget.record(_looks_of(passed))
         return passed
+
+    def _fronts_to_certify(self, front: Front) -> Sequence[Front]:
+        earlier = self._earlier_fronts(self._front_file)
+        if not earlier:
+            return [front]
+
+        return fronts_to_certify(
+            earlier,
+            front,
+            self._predictions.table().split(CERTIFICATION_SPLIT),
+            self._error_budget().looks,
+            [self.unit_costs(SMALL_BATCH_SIZE), self.unit_costs()],
+            pays_for_accuracy=front.is_for_budget or _pays_for_accuracy(self._requirements.workload()),
+        )
+
+    def _earlier_fronts(self, front_file: str) -> list[Front]:
+        fronts = []
+        for front in earlier_fronts(self._project.cache, front_file):
+            with suppress(CoeError):  # its learned gate has been deleted
+                fronts.append(self._with_gates_loaded(front))
+        return fronts
+
+    def _recorded_fronts(self, front_file: str) -> list[Front]:
+        """Return the cached fronts whose tests have been recorded, the oldest first."""
+        fronts: dict[str | None, Front] = {}
+        for front in (*self._earlier_fronts(front_file), files.read(self._project.cache.path(front_file), Front)):
+            fronts.setdefault(self._recorded_attempt(front), front)
+        return [front for attempt, front in fronts.items() if attempt is not None]
+
+    def _recorded_attempt(self, front: Front) -> str | None:
+        attempt = attempt_of(front, self._predictions.table().split(CERTIFICATION_SPLIT))
+        return attempt if attempt in self._error_budget().looks.questions else None
+
+    def _test_all(self, fronts: Sequence[Front], current: Front, looks: Looks, name: str) -> tuple[Cascade, ...]:
+        """Return the cascades of several fronts that pass, at the current front's costs. Only the last may be new."""
+        results: list[tuple[Front, Sequence[Cascade]]] = []
+
+        # The last is tested first, so that every certificate lists all attempts that share its delta.
+        for number, front in reversed(list(enumerate(fronts))):
+            passed = self._test(front, looks, f"{name}-{number}")
+            looks = _looks_of(passed)
+            results.insert(0, (front, passed))
+
+        return passed if list(fronts) == [current] else united_results(results, current)
 
     def _test(self, front: Front, looks: Looks, name: str) -> tuple[Cascade, ...]:
         """Return the cascades that pass. The result is stored under a name, but the test is not recorded."""
@@ -417,7 +492,8 @@ class Cascades:
 
         explicit = tuple(tier.choices[0] for tier in tiers)
         front = files.read(cache.path(front_file), Front)
-        for cascade in self._test(front, looks, f"certified-{Path(front_file).stem}"):
+        fronts = self._recorded_fronts(front_file) or [front]
+        for cascade in self._test_all(fronts, front, looks, f"certified-{Path(front_file).stem}"):
             if cascade.members == (front.reference,) and front.epsilon < 0:
                 continue  # it has no gain
 
@@ -437,6 +513,16 @@ class Cascades:
             is_label_free=self._project.file.is_label_free,
         )
         return NotCertified(reason, front.candidates[0].cascade)
+
+
+def _pays_for_accuracy(workload: Workload) -> bool:
+    return (workload.seeks_accuracy or workload.mistake_usd is not None) and not workload.is_label_free
+
+
+def _looks_of(certified: Sequence[Cascade]) -> Looks:
+    certificate = certified[0].certificate
+    assert certificate is not None
+    return certificate.looks
 
 
 def _has_built_in_rules(front: Front) -> bool:
