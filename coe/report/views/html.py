@@ -72,14 +72,14 @@ footer{color:var(--soft);font-size:12px;text-align:center;padding-top:4px}
 )
 
 
-def render_html(report: Report, plots: Mapping[str, str] | None = None) -> str:
-    """The report as a self-contained page. plots: by default those of `report_plots`."""
+def render_html(report: Report, plots: Mapping[str, str] | None = None, *, appendix: Iterable[Section] = ()) -> str:
+    """Return the report as a self-contained page that ends with `appendix`. `plots` defaults to `report_plots`."""
     answer, *more = report.verdict or ("Cost report",)
     return page(
         report.plan,
         answer,
         " ".join([*more, f"{cascade(report)}. {traffic(report)}"]),
-        sections(report),
+        (*sections(report), *appendix),
         f"plan {report.plan}, {report.plan_fingerprint[:12]} · the JSON report contains the same figures",
         cards=_cards(report),
         drawn=report_plots(report) if plots is None else plots,

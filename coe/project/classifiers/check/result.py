@@ -113,11 +113,16 @@ class Check(CheckFindings):
             ["\n".join(summary_lines(summary)), summary.guarantee],
         )
 
-    def overview(self) -> str:
-        """Return the summary, the cost and the models of each instance type, the latency and the warnings."""
+    def overview(self, placement_table: str = "") -> str:
+        """Return the summary, the cost and the models of each instance type, the latency and the warnings.
+
+        Args:
+            placement_table: An explanation of the placement, to show below the costs.
+        """
         return _join_paragraphs(
             [self.summary_text()],
             cost_table(self.summary),
+            [placement_table],
             [latency_line(self.plan), *map(str, load_balancer_notes(self.plan))],
             self._warning_paragraph(),
         )

@@ -13,6 +13,7 @@ from coe.data.column_examples import with_public_examples
 from coe.errors import Command, Infeasible
 from coe.project.cache import digest, file_digest
 from coe.project.classifiers.keys.placement_key import parse_placement
+from coe.project.classifiers.keys.what_if_placement import WHAT_IF, split_placement
 from coe.project.classifiers.stages.cascades import Cascades
 from coe.project.classifiers.stages.distillation import Distillation
 from coe.project.classifiers.stages.missing_gpus import missing_gpu_conflicts
@@ -77,14 +78,15 @@ class Plans:
     def plan(self, *, load: Load = None, what_if: WhatIf = None, is_brief: bool = False) -> Plan:
         """Return the cheapest plan of the certified cascades that the key `placement` allows.
 
-        With `is_brief`, it may lack its sensitivities and its cost at other loads.
+        With `is_brief`, a hypothetical plan lacks its sensitivities and its cost at other loads. The project's own plan
+        always has them, because it may be deployed where they cannot be computed for lack of the data.
 
         Raises:
             Infeasible: No plan meets all requirements.
             NotCertified: The explicit cascade fails certification.
         """
         request = self.request(self.cascades.certified(), load, what_if)
-        return self.plan_for(replace(request, is_brief=is_brief))
+        return self.plan_for(replace(request, has_reasons=not (is_brief and request.is_hypothetical)))
 
     def unmonitored_plan(self) -> Plan:
         """Return `plan` without an audit tier or shadow mode, which only a service needs."""
@@ -96,9 +98,12 @@ class Plans:
         """Return the project's request for a plan of these cascades, after applying the overrides."""
         project = self.project
         prices = self.pricing.deployments.at_speeds(self.prices, self.timings.profiles)
-        prices, workload = apply_changes(in_numbers(what_if or {}), prices, self.requirements.workload(load))
+        moved, changes = split_placement(what_if or {}, [member.name for member in self.students.pool.members])
+        prices, workload = apply_changes(in_numbers(changes), prices, self.requirements.workload(load))
         workload = workload.model_copy(update={"payload": self.requirements.payload, "sites": self.requirements.sites})
-        pins = parse_placement(project.file.placement, prices, self.timings.profiles(), location(project, "placement"))
+
+        where = f"{WHAT_IF} placement" if moved else location(project, "placement")
+        pins = parse_placement({**project.file.placement, **moved}, prices, self.timings.profiles(), where)
 
         # Another load is another peak of the same shape.
         curve = self.requirements.load.with_peak(workload.rate_per_s)
@@ -161,7 +166,7 @@ class Plans:
 
     def unpinned_plan(self, request: PlanRequest) -> Plan | None:
         """Return the plan that ignores the key `placement`, or None if there is no such key or no such plan."""
-        if not self.project.file.placement:
+        if not request.pins:
             return None
         try:
             return self._cached_plan(UNPINNED_PLAN_FILE, replace(request, pins=()))
@@ -231,8 +236,8 @@ class Plans:
             key["scaling"] = digest(request.scaling.fingerprint(), can_choose_floor(request.scaling))
         if (scaling := self.project.file.service.scaling) is not None and scaling.max_cost is not None:
             key["standbys"] = "required"  # A plan that an earlier release has stored has none.
-        if request.is_brief and not self.project.cache.is_fresh(name, key):  # a complete plan does as well
-            key["reasons"] = "brief"
+        if not request.has_reasons and not self.project.cache.is_fresh(name, key):  # a complete plan does as well
+            key["reasons"] = "omitted"
         return self.project.cache.get(
             name, key, compute=compute, read=lambda path: files.read(path, Plan), write=files.write
         )
@@ -299,7 +304,7 @@ class Plans:
 
         # Beside an explicit cascade, no other was tested.
         certified = () if self.project.file.cascade else request.cascades
-        candidates = candidates_to_plot(self.cascades.candidate_front(), plan.cascade.unmonitored, certified)
+        candidates = candidates_to_plot(self.cascades.plotted_front(), plan.cascade.unmonitored, certified)
         curves = batch_curves(plan, request.profiles, request.prices)
 
         # The request's sample is then reweighted to the live traffic, which the certificate does not cover.
@@ -344,7 +349,7 @@ class Plans:
 
     def _unpinned_alternative(self, request: PlanRequest) -> list[str]:
         """Suggest removing the key `placement`, if that makes a plan possible."""
-        plan = self.unpinned_plan(request) if request.pins else None
+        plan = self.unpinned_plan(replace(request, has_reasons=False))
         if plan is None:
             return []
         return [f"no `placement`: {dollars(monthly(plan).usd)} a month; {Command('plan', '--yaml')} then shows it"]

@@ -1,0 +1,45 @@
+"""The explanation of a project's placement. The prices of the other fleets take a search each, and so are stored."""
+
+from __future__ import annotations
+
+from pydantic import TypeAdapter
+
+from coe.project.cache import ProjectCache
+from coe.project.classifiers.stages.plans import Plans
+from coe.project.classifiers.stages.stored_results import RESULTS
+from coe.project.folder import showing
+from coe.report.views.placement_table import PlacementOption, placement_lines, placement_section
+from coe.report.views.sections import Section
+from coe.scheduler.placement_options import placement_options, with_fleet_prices
+from coe.types import Plan
+
+_FILE = f"{RESULTS}/placement-options.json"
+_OPTIONS = TypeAdapter(list[PlacementOption])
+
+
+def placement_text(plans: Plans, plan: Plan, *, has_fleets: bool) -> str:
+    """Return the table of the models of a project's plan on each listed GPU type. It is empty if none is listed."""
+    project = plans.project
+    request = plans.request([plan.cascade.unmonitored])
+    options = placement_options(plan, request)
+
+    if has_fleets and (stored := _stored_options(project.cache, plan.fingerprint())):
+        options = stored
+    elif has_fleets and options:
+        with showing(project, "pricing other placements"):
+            options = with_fleet_prices(options, plan, request)
+        project.cache.try_store_text(_FILE, {"plan": plan.fingerprint()}, _OPTIONS.dump_json(options).decode())
+
+    return "\n".join(placement_lines(options, has_fleets=has_fleets))
+
+
+def stored_placement_sections(cache: ProjectCache, plan_fingerprint: str) -> list[Section]:
+    """Return the table for a report, if it has been computed for that plan. A report never runs models or plans."""
+    options = _stored_options(cache, plan_fingerprint)
+    return [placement_section(options, has_fleets=True)] if options else []
+
+
+def _stored_options(cache: ProjectCache, plan_fingerprint: str) -> list[PlacementOption]:
+    if not cache.is_fresh(_FILE, {"plan": plan_fingerprint}):
+        return []
+    return _OPTIONS.validate_python(cache.read_json(_FILE))
