@@ -3,15 +3,16 @@
     python -m benchmarks.planning.check_time [--against CHECKOUT] [--only NAME ...] [--json OUT]
 
 The figures are CPU seconds of the whole command, with its imports. The starter is the project of `coe init`, with a
-large model that takes no time to run. It is checked three times: first, unchanged, and after an edit of its load. The
-others have made-up models with given timings, and are checked once. Those with a number of rows search their cascade,
-and the rest have a written one.
+large model that takes no time to run. The others have made-up models with given timings. Those with a number of rows
+and the searched ones search their cascade, and the rest have a written one. The starter and the searched projects are
+checked three times: first, unchanged, and after an edit of the load.
 """
 
 from __future__ import annotations
 
 import argparse
 import os
+import re
 import resource
 import signal
 import subprocess
@@ -31,7 +32,8 @@ ROOT = Path(__file__).parents[2]
 SIZES = ((4, 5_000), (40, 5_000), (4, 50_000))
 """The numbers of models and of rows."""
 GPU_SPEEDS = {"T4": 1.0, "L4": 2.2, "A10G": 2.6}
-FOUR_GPU_TYPES = ("aws/g4dn.xlarge", "aws/g6.xlarge", "aws/g5.xlarge", "aws/g6e.xlarge")
+TWO_GPU_TYPES = ("aws/g4dn.xlarge", "aws/g6.xlarge")
+FOUR_GPU_TYPES = (*TWO_GPU_TYPES, "aws/g5.xlarge", "aws/g6e.xlarge")
 LIMIT_S = 120
 """The CPU seconds after which a check is stopped."""
 
@@ -80,7 +82,9 @@ def encoder_timings(
     return timings
 
 
-def write_sized_project(folder: Path, models: int, rows: int) -> Path:
+def write_sized_project(
+    folder: Path, models: int, rows: int, machines: Sequence[str] = ("aws/c7i.xlarge", *TWO_GPU_TYPES)
+) -> Path:
     """Write a project with one large model, and small ones that are slower the more accurate they are."""
     noise = {f"small{number}": float(value) for number, value in enumerate(np.linspace(0.5, 0.2, models - 1))}
     timings = {name: encoder_timings(3, 0.05 / value, 2 / value) for name, value in noise.items()}
@@ -89,7 +93,7 @@ def write_sized_project(folder: Path, models: int, rows: int) -> Path:
         {**noise, "large": 0.05},
         rows,
         timings={**timings, "large": encoder_timings(15, 4.5, 280)},
-        machines=["aws/c7i.xlarge", "aws/g4dn.xlarge", "aws/g6.xlarge"],
+        machines=list(machines),
         promise={"accuracy": "within 2% of large", "p99": "500 ms", "load": "1000/s"},
     )
 
@@ -125,6 +129,9 @@ def write_six_model_project(folder: Path) -> Path:
 
 PROJECTS: dict[str, Callable[[Path], object]] = {
     "starter": write_quick_starter,
+    "searched, 3 models": partial(write_sized_project, models=3, rows=6000, machines=TWO_GPU_TYPES),
+    "searched, 6 models": partial(write_sized_project, models=6, rows=6000, machines=TWO_GPU_TYPES),
+    "searched, 3 models, aws": partial(write_sized_project, models=3, rows=6000, machines=["aws"]),
     "two types": partial(write_gpu_project, machines=["aws/g6.xlarge", "aws/g6e.xlarge"]),
     "aws": partial(write_gpu_project, machines=["aws"]),
     "all clouds": partial(write_gpu_project, machines=["aws", "gcp"]),
@@ -170,12 +177,12 @@ def measure(name: str, checkout: Path) -> Iterator[tuple[str, object, object]]:
             return case, seconds, plan["cost"]["usd_per_hour_allocation"]
 
         yield check(name)
-        if name == "starter":
-            yield check("starter, unchanged")
+        if name.startswith(("starter", "searched")):
+            yield check(f"{name}, unchanged")
 
             settings = folder / "coe.yaml"
-            settings.write_text(settings.read_text().replace("load: 2000/s", "load: 2500/s"))
-            yield check("starter, edited")
+            settings.write_text(re.sub(r"load: \d+/s", "load: 2500/s", settings.read_text()))
+            yield check(f"{name}, edited")
 
 
 def main() -> None:

@@ -49,8 +49,6 @@ class PlanRequest(PlanningInputs):
         work: The budget for advice, which all requests that derive from this one share.
         is_price_only: Whether the plan will not be served, and so needs no baseline, standbys or probability scales.
         has_reasons: Whether to add the sources of the saving, and the cost with looser constraints and at other loads.
-        is_brief: Whether to add only the reasons that a report's dollars depend on: the sources of the saving, and the
-            baseline's cost at lower loads. The placement is the same.
         is_hypothetical: Whether the request differs from its project's settings. Such plans are not cached.
         name: The plan's name.
         fingerprints: The fingerprint of each input, to record in the plan.
@@ -76,7 +74,6 @@ class PlanRequest(PlanningInputs):
     work: WorkBudget = field(default_factory=WorkBudget, compare=False)
     is_price_only: bool = False
     has_reasons: bool = True
-    is_brief: bool = field(default=False, compare=False)
     is_hypothetical: bool = False
 
     name: str = "plan"

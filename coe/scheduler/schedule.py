@@ -185,7 +185,7 @@ def _peak_plan(request: PlanRequest, best: PlacedCandidate, fleet: FleetResult) 
         solver = solver.model_copy(update={"message": f"{solver.message} {note}".strip()})
 
     fields = {"rejected": fleet.rejected, **baselines.plan_fields(best, request)}
-    if request.has_reasons and not request.is_brief:
+    if request.has_reasons:
         fields["sensitivities"] = sensitivities(best, fleet.problem, request)
     if request.has_reasons and baselines.baseline is not None:
         fields["saving_steps"] = saving_steps(best, baselines.baseline, request)

@@ -70,7 +70,7 @@ def cost_at_other_loads(plan: Plan, request: PlanRequest) -> tuple[LoadPoint, ..
     """Return upper bounds on the cost of fixed fleets for a plan's cascade and its baseline, at `LOAD_FACTORS`.
 
     Reports on a fixed fleet compare a lower load with the baseline at that load. A bound would overstate the saving, so
-    those costs get the plan's own effort. A brief request gets nothing but the baseline, up to the planned load.
+    those costs get the plan's own effort.
     """
     cascade = _CostCurve(request.for_cascades(plan.cascade), plan.cost.usd_per_hour_allocation)
 
@@ -80,21 +80,15 @@ def cost_at_other_loads(plan: Plan, request: PlanRequest) -> tuple[LoadPoint, ..
         single = _CostCurve(alone.as_run_today() if baseline.engine else alone, baseline.cost.usd_per_hour_allocation)
 
     is_baseline = baseline is not None and plan.cascade.members == (baseline.member,) and not baseline.engine
-    factors = [factor for factor in LOAD_FACTORS if factor <= 1 or not request.is_brief]
-
     points = []
-    for factor in sorted(factors, key=lambda factor: abs(math.log(factor))):
+    for factor in sorted(LOAD_FACTORS, key=lambda factor: abs(math.log(factor))):
         is_exact = factor == 1 or (factor < 1 and plan.month is None)
         if (request.remaining is not None and request.remaining() <= 0) or (request.work.is_spent and not is_exact):
             continue
 
         with suppress(CoeError):  # a higher load may be too much for the routers or the solver
             single_usd = None if single is None else single.cost_at(factor, is_exact=is_exact)
-            if is_baseline and not request.pins:
-                usd = single_usd
-            else:
-                usd = None if request.is_brief and factor < 1 else cascade.cost_at(factor)
-
+            usd = single_usd if is_baseline and not request.pins else cascade.cost_at(factor)
             point = LoadPoint(
                 rate_per_s=factor * request.workload.rate_per_s,
                 cascade_usd_per_hour=usd,

@@ -374,10 +374,7 @@ def _what_would_change_it(plan: Plan) -> list[str]:
             for s in plan.sensitivities
         ]
         sections.append("Savings from relaxing a constraint\n" + "\n".join(lines))
-
-    # A brief plan has only the baseline's cost at other loads.
-    other_loads = (point for point in plan.loads if point.rate_per_s != plan.workload.rate_per_s)
-    if any(point.cascade_usd_per_hour is not None for point in other_loads) and len(plan.cascade.members) > 1:
+    if plan.loads and len(plan.cascade.members) > 1:
         rows = [
             f"  {significant(rate_per_s, 4):>9}/s  {_usd(cascade):>12}  {_usd(single):>12}"
             for rate_per_s, cascade, single in _with_mistakes(plan)

@@ -21,7 +21,6 @@ from coe.project.classifiers.stages import cascades, plans
 from coe.project.classifiers.stages.stored_results import fingerprint_of, stored_result, unless_known_infeasible
 from coe.project.kind import PlanOptions
 from coe.project.opening import kind_of
-from coe.scheduler import schedule
 from coe.types import Scaling
 from coe.types.loads import LoadCurve
 
@@ -161,24 +160,17 @@ def test_only_json_prices_the_daily_cycle_and_the_text_keeps_its_warning(tmp_pat
 
 
 @pytest.mark.slow
-def test_the_commands_leave_advice_to_whatever_reads_it(tmp_path, monkeypatch):
-    commands = kind_of(coe.open(write(tmp_path)))
+def test_the_text_of_a_check_skips_unread_advice_but_records_the_complete_plan(tmp_path, monkeypatch):
+    commands = kind_of(coe.open(write(tmp_path, placement={"large": "T4"})))
     with monkeypatch.context() as patch:
-        patch.setattr(schedule, "sensitivities", fail)
         patch.setattr(verdict, "find_cheaper_types", fail)
-        text = commands.check().prose
+        commands.check()
         commands.plan(PlanOptions(), print)
 
-    brief = coe.read(tmp_path / ".coe/plan.yaml")
-    complete = coe.open(tmp_path).plan()
-    assert complete == brief.model_copy(update={"loads": complete.loads, "sensitivities": complete.sensitivities})
-    assert "At other loads" in complete.explain()
-    assert "At other loads" not in brief.explain()
+    recorded = coe.read(tmp_path / ".coe/deployment.json").plan
+    assert not coe.read(tmp_path / ".coe/cheapest-plan.yaml").loads
 
-    # Reports need the baseline at lower loads, even if the plan is deployed without its data.
-    lower_loads = [point for point in complete.loads if point.rate_per_s <= 300]
-    assert [point.single_usd_per_hour for point in brief.loads] == [point.single_usd_per_hour for point in lower_loads]
-
-    monkeypatch.setattr(plans, "schedule", fail)
-    assert commands.check().prose == text
-    assert coe.open(tmp_path).plan() == complete
+    check = coe.open(tmp_path).check()
+    assert recorded == check.plan
+    assert all(point.cascade_usd_per_hour for point in recorded.loads)
+    assert len(recorded.loads) == len(check.cheapest.loads) > 1

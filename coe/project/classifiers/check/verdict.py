@@ -70,9 +70,9 @@ def check_project(
         cascades = (error.cascade,)
         refusal = str(error)
 
-    request = replace(stages.plans.request(cascades, load, what_if), is_brief=is_brief)
+    request = stages.plans.request(cascades, load, what_if)
     plan = stages.plans.plan_for(request)
-    cheapest = stages.plans.unpinned_plan(request)
+    cheapest = stages.plans.unpinned_plan(replace(request, has_reasons=not is_brief))
     if request.budget is not None:  # from here on, "cheaper" means the same cascade for less
         request = request.for_cascades(plan.cascade.unmonitored)
     has_simpler_options = not (is_brief or file.cascade or file.placement or plan.workload.seeks_accuracy)
