@@ -93,6 +93,7 @@ KINDS: dict[str, type[FrozenModel]] = {
 LAZY_KINDS = {
     "observations": "coe.types.observations:Observations",
     "used_samples": "coe.types.seen:UsedSamples",
+    "earlier_fronts": "coe.project.classifiers.stages.earlier_fronts:EarlierFronts",
     "server_speeds": "coe.types.servers:ServerSpeeds",
     "server_plan": "coe.types.servers:ServerPlan",
     "server_forecast": "coe.servers.planning.forecast:Forecast",
