@@ -6,7 +6,9 @@ import pytest
 
 import coe
 from benchmarks.planning.check_time import write_project
-from coe.project.classifiers.check.placement_choice import placement_text, stored_placement_sections
+from coe.project.classifiers.check.placement_choice import stored_placement_sections
+from coe.project.kind import PlanOptions
+from coe.project.opening import kind_of
 from coe.scheduler.placement_options import placement_options, with_fleet_prices
 
 pytestmark = pytest.mark.slow
@@ -70,7 +72,7 @@ def test_a_forced_fleet_costs_what_the_what_if_does(project):
 
 
 def test_a_report_gets_the_stored_table_of_its_own_plan_only(project):
-    text = placement_text(project.stages.plans, project.plan(), has_fleets=True)
+    text = kind_of(project).plan(PlanOptions(has_details=True), print).prose
     (section,) = stored_placement_sections(project.cache, project.plan().fingerprint())
 
     assert [row.cells[0] for row in section.table.rows] == ["T4", "L4", "CPU"]

@@ -96,10 +96,10 @@ class Classifiers(ProjectKind):
         if options.measure is not None:
             self.results.measure(options.measure)
 
-        plans = self.results.stages.plans
-        is_brief = not (options.as_json or options.has_details or options.write)
-        current = self.results.brief_plan() if is_brief else self.results.plan()
-        plan = plans.plan(what_if=options.what_if, is_brief=is_brief) if options.what_if else current
+        plan = current = self.results.plan()
+        if options.what_if:
+            plan = self.results.stages.plans.plan(what_if=options.what_if, is_brief=not options.as_json)
+
         if options.svg is None:
             return self._output_plan(plan, current, options)
 
@@ -111,6 +111,7 @@ class Classifiers(ProjectKind):
 
     def _output_plan(self, plan: Plan, current: Plan, options: PlanOptions) -> Output:
         """Format, compare or write a plan, as the options specify. `current` is the plan without `what_if`."""
+        from coe.project.classifiers.check.placement_choice import placement_text
         from coe.project.classifiers.keys.placement_key import plan_as_yaml
 
         if options.as_json:
@@ -131,12 +132,13 @@ class Classifiers(ProjectKind):
             notes = write_cluster_files(self.results, options.write)
             return Output(notes=[*notes, written_files_note(options.write)])
 
+        placement = placement_text(self.results.stages.plans, plan, has_fleets=options.has_details)
         if not options.has_details:
             more = f"For batch sizes, alternatives, other loads and all notes: {Command('plan', '--details')}"
-            return Output(f"{self.results.estimate(is_brief=True).overview()}\n\n{more}")
+            return Output(f"{self.results.estimate(is_brief=True).overview(placement)}\n\n{more}")
 
         trade_offs = "\n".join(self._trade_offs(plan).lines())
-        paragraphs = (self.results.estimate().details(), trade_offs, plan.explain(self.results.profiles()))
+        paragraphs = (self.results.estimate().details(), placement, trade_offs, plan.explain(self.results.profiles()))
         return Output("\n\n".join(filter(None, paragraphs)))
 
     def _trade_offs(self, plan: Plan) -> TradeOffs:
@@ -277,9 +279,11 @@ class Classifiers(ProjectKind):
             bill = with_labels(self.results, bill, options.labels)
 
         if options.html is not None:
+            from coe.project.classifiers.check.placement_choice import stored_placement_sections
             from coe.report.views.html import render_html
 
-            files.write_text(options.html, render_html(bill))
+            placement = stored_placement_sections(project.cache, bill.plan_fingerprint)
+            files.write_text(options.html, render_html(bill, appendix=placement))
             return Output(notes=[f"wrote {options.html}: open it in a browser"])
 
         if options.as_json:

@@ -132,15 +132,8 @@ class ClassifierProject(ProjectFolder):
 
     def certified_plan(self) -> Plan:
         """Return the plan to deploy, and record it for deployments that lack the data."""
-        return self._plan_and_record(is_brief=False)
-
-    def brief_plan(self) -> Plan:
-        """Return `certified_plan` sooner: it may lack its sensitivities and its cost at other loads."""
-        return self._plan_and_record(is_brief=True)
-
-    def _plan_and_record(self, *, is_brief: bool) -> Plan:
         try:
-            plan = self.stages.plans.plan(is_brief=is_brief)
+            plan = self.stages.plans.plan()
         except CannotCertify:
             self._forget_plan()
             raise
@@ -151,14 +144,14 @@ class ClassifierProject(ProjectFolder):
     def estimate(self, *, load: Load = None, what_if: WhatIf = None, is_brief: bool = False) -> Check:
         """Return the monthly cost and the savings over the baseline; see `coe.Project.check`.
 
-        With `is_brief`, the result lacks the advice that only `coe plan --details` and `coe check --json` show.
+        With `is_brief`, the result lacks the advice that `str()` does not show.
         """
         check = check_project(self, self.stages, load, what_if, is_brief=is_brief)
 
         if check.refusal:
             self._forget_plan()
         elif load is None and not what_if:
-            self._record_plan(check.plan)
+            self._record_plan(self.stages.plans.plan())
         return check
 
     def audits(self) -> Audits | None:
@@ -167,7 +160,7 @@ class ClassifierProject(ProjectFolder):
 
     def served_audits(self) -> Audits | None:
         """Return `audits` with the alert thresholds that follow from the certification rows."""
-        plan = self.stages.plans.plan(is_brief=True)
+        plan = self.plan()
         audits = audits_of(self.file, plan, self.predictions())
         return None if audits is None else with_alert_threshold(audits, plan, self.predictions())
 
@@ -196,7 +189,7 @@ class ClassifierProject(ProjectFolder):
         """Store what a deployment without the data needs. Invalid settings are reported by whatever uses them."""
         if self._recorded is not None and self._recorded[0] is plan and self._recorded[1] is self.file:
             return
-        self._recorded = plan, self.file
+        self._recorded = plan, self.file  # first, since the audits ask for the plan again
 
         try:
             files.write(self.cache.path(RECORD_FILE), self.deployment_record(plan))
