@@ -18,6 +18,7 @@ from coe.ledger.input_sample import InputFormat, Reservoir, SampledInput, Stored
 from coe.members.code import fingerprint
 from coe.project.answered_rows import as_cells, read_answered_rows, write_answered_rows
 from coe.project.cache import digest
+from coe.project.classifiers.live.incumbent import Incumbent
 from coe.project.classifiers.live.sample_table import private_rows
 from coe.project.classifiers.project import ClassifierProject
 from coe.project.classifiers.stages.round_files import row_keys, source_of
@@ -34,12 +35,12 @@ class AnswerHistory:
     """Reads and writes a project's history. It starts with the rows of `data`, and takes new data in their place.
 
     Attributes:
-        project: The project with its current data.
+        incumbent: The project with its current data.
         now_s: The time from which the age of a query is measured.
         history: The current state.
     """
 
-    project: ClassifierProject
+    incumbent: Incumbent
     now_s: float
     history: History = field(init=False)
 
@@ -47,6 +48,8 @@ class AnswerHistory:
         stored, self._own_data = self._read()
         self.history = History(self.rows_of([], {}, 1.0, "") if stored is None else stored)
         self._spend(Rounds())
+        if not self.incumbent.has_rows:
+            return
 
         students = self.project.stages.students
         if students.round is not None:
@@ -57,6 +60,11 @@ class AnswerHistory:
         elif self._own_data != students.data_fingerprint:
             self._own_data = students.data_fingerprint
             self._import_data()
+
+    @property
+    def project(self) -> ClassifierProject:
+        """The project."""
+        return self.incumbent.project
 
     @cached_property
     def source(self) -> str:
@@ -158,7 +166,7 @@ class AnswerHistory:
 
     @property
     def _pool(self) -> Pool:
-        return self.project.stages.inputs.pool
+        return self.incumbent.pool
 
     @property
     def _form(self) -> str:

@@ -54,7 +54,8 @@ def drafting(
     with_data(files.read_text(project.folder / FILE), data)  # fails before any error budget is spent
 
     draft = DraftCache(project.folder, shared)
-    results = open_with_data(project, data)
+    results = ClassifierProject(project.folder, project.progress, project.go_on)
+    results.file = project.file.model_copy(update={"data": Data.model_validate(data)})
     results.cache = draft
     results.students_folder = DRAFT_STUDENTS
 
@@ -63,10 +64,3 @@ def drafting(
         yield CandidateProject(results, draft, data)
     finally:
         tidy(project.folder)
-
-
-def open_with_data(project: ProjectFolder, data: Mapping[str, Any]) -> ClassifierProject:
-    """Return a project as if `coe.yaml` had another value for `data`."""
-    changed = ClassifierProject(project.folder, project.progress, project.go_on)
-    changed.file = project.file.model_copy(update={"data": Data.model_validate(data)})
-    return changed

@@ -14,6 +14,7 @@ from coe.data.labels import listed
 from coe.deploy.ignore_file import IGNORE
 from coe.errors import Command, InvalidInput, Problem
 from coe.ledger.input_sample import Reservoir
+from coe.project.classifiers.deployable import missing_data
 from coe.project.classifiers.kind import Classifiers
 from coe.project.classifiers.stages.inputs import data_settings
 from coe.project.classifiers.stages.multi_label import assumed_order
@@ -57,7 +58,7 @@ def data_keys(project: ProjectFolder, sample: Reservoir, path: Path) -> dict[str
 
 def _labels_from_rows(project: ProjectFolder) -> tuple[str, ...]:
     """Return the order of a multi-label model's outputs if it was taken from the rows, which are being replaced."""
-    if not project.file.is_multi_label:
+    if not project.file.is_multi_label or missing_data(project):  # the first sample has written the order to `data`
         return ()
     return assumed_order(project, Classifiers(project).results.stages.inputs.pool)
 

@@ -18,11 +18,13 @@ from coe.project.classifiers.kind import Classifiers
 from coe.project.classifiers.live.answer_history import AnswerHistory
 from coe.project.classifiers.live.candidate import drafting
 from coe.project.classifiers.live.data_key import data_keys, describe_sample, replacement_notes
+from coe.project.classifiers.live.incumbent import Incumbent
 from coe.project.classifiers.live.label_file import read_class_names
 from coe.project.classifiers.live.refutation import serves_cascade_without_alert
 from coe.project.classifiers.live.retraining import retrain
-from coe.project.classifiers.live.sample_shortfall import Shortfall, expected_shortfall, observed_shortfall
+from coe.project.classifiers.live.sample_shortfall import Shortfall, observed_shortfall
 from coe.project.classifiers.live.sample_table import create_export_folder, last_export, write_sample
+from coe.project.classifiers.service_record import SharedRecord, shared_record
 from coe.project.classifiers.stages.error_budget import LOOKS_FILE, SAMPLES_FILE, recorded_attempts
 from coe.project.classifiers.stages.inputs import data_settings
 from coe.project.classifiers.stages.reference_answers import REFERENCE_FILE
@@ -40,16 +42,18 @@ from coe.types import Looks
 
 def export_sample(project: ProjectFolder) -> Output:
     """Write the service's current sample as a data file, and add its answers to the history if there is one."""
-    reservoirs = _reservoirs(project)
+    with shared_record(project, "coe sample", waits=False):
+        incumbent = Incumbent(Classifiers(project).results)
+        reservoirs = _reservoirs(project)
 
     notes = []
     if project.file.service.ledger.history_rows:
-        store = AnswerHistory(Classifiers(project).results, time.time())
+        store = AnswerHistory(incumbent, time.time())
         store.add_samples(reservoirs)
         notes.append(f"the history for retraining has {len(store.latest(store.history.rows)):,} answered rows")
 
     sample = _merged(project, reservoirs)
-    path, _ = _write_export(project, sample, labels=None)
+    path, _ = _write_export(incumbent, sample, labels=None)
     replace_file(project.cache.path(LAST_EXPORT), sample.to_bytes())
 
     step = str(Command("sample", "--recertify"))
@@ -75,29 +79,36 @@ def recertify(project: ProjectFolder, labels_path: Path | None) -> Output:
 
     if project.file.is_label_free and labels_path is not None:
         raise InvalidInput(Problem("--labels", "is not used with `promise.differs`", str(labels_path), "remove it"))
-    if project.file.service.ledger.history_rows:
-        return retrain(Classifiers(project).results, _reservoirs(project), time.time())
 
-    sample, labels = _sample_to_certify(project, labels_path)
-    path, columns = _write_export(project, sample, labels)
+    with shared_record(project, "coe sample --recertify") as record:
+        incumbent = Incumbent(Classifiers(project).results)
+        if project.file.service.ledger.history_rows:
+            return retrain(incumbent, record, _reservoirs(project), time.time())
+        return _replace_data(incumbent, record, labels_path)
+
+
+def _replace_data(incumbent: Incumbent, record: SharedRecord, labels_path: Path | None) -> Output:
+    project = incumbent.project
+    sample, labels = _sample_to_certify(incumbent, labels_path)
+    path, columns = _write_export(incumbent, sample, labels)
 
     with suppress(Unavailable):
         collect(project)  # for the audits of the served plan
 
-    current = Classifiers(project).results
     may_keep_data = not sample.restarted_s and serves_cascade_without_alert(project)
-    if may_keep_data and (shortfall := expected_shortfall(current.stages, len(sample.rows), labels)):
+    if may_keep_data and (shortfall := incumbent.expected_shortfall(len(sample.rows), labels)):
         return _kept_data(sample, shortfall, path)
 
-    former = current.list_data()
-    teacher = current.stages.students.teacher
-    paid = (REFERENCE_FILE,) if teacher is not None and teacher.runner in HOSTED_RUNNERS else ()
+    former = incumbent.list_data()
+    hosted = [member.name for member in incumbent.pool.members if member.runner in HOSTED_RUNNERS]
+    paid = (REFERENCE_FILE,) if project.file.reference in hosted else ()
 
     with drafting(project, data_keys(project, sample, path) | columns, shared=paid) as candidate:
         with _sharing_error_budget(project, candidate.draft, sample):
             output = Classifiers(candidate.results).check()
             shortfall = observed_shortfall(candidate.results.stages, len(sample.rows)) if may_keep_data else None
 
+        record.publish()
         if shortfall:
             return _kept_data(sample, shortfall, path)
         if output.failure is not None:
@@ -194,8 +205,9 @@ def _fetch(project: ProjectFolder, address: str) -> dict[str, bytes]:
         return fetch_sample_files(remote_ledger(project))
 
 
-def _sample_to_certify(project: ProjectFolder, labels_path: Path | None) -> tuple[Reservoir, list[str] | None]:
+def _sample_to_certify(incumbent: Incumbent, labels_path: Path | None) -> tuple[Reservoir, list[str] | None]:
     """Return the sample with its labels. It must have all of them, since they may not be missing at random."""
+    project = incumbent.project
     if project.file.is_label_free:
         return _current_sample(project), None
 
@@ -203,7 +215,7 @@ def _sample_to_certify(project: ProjectFolder, labels_path: Path | None) -> tupl
         remedy = f"run `{Command('sample')}`, label its rows, and pass them with `--labels labels.csv`"
         raise InvalidInput(Problem("--recertify", "needs labels, because the guarantee is on accuracy", remedy=remedy))
 
-    labels = read_class_names(labels_path, Classifiers(project).results.pool)
+    labels = read_class_names(labels_path, incumbent.pool)
     sample = last_export(project) or _current_sample(project)
 
     if unlabeled := [row.query_id for row in sample.rows if row.query_id not in labels]:
@@ -213,8 +225,9 @@ def _sample_to_certify(project: ProjectFolder, labels_path: Path | None) -> tupl
     return sample, [labels[row.query_id] for row in sample.rows]
 
 
-def _write_export(project: ProjectFolder, sample: Reservoir, labels: list[str] | None) -> tuple[Path, dict[str, str]]:
+def _write_export(incumbent: Incumbent, sample: Reservoir, labels: list[str] | None) -> tuple[Path, dict[str, str]]:
     """Write a sample to `.coe`, and delete the earlier exports that `data` does not name."""
-    features = Classifiers(project).results.stages.inputs.rows.features
+    project = incumbent.project
+    features = incumbent.features
     folder = create_export_folder(project, sample.rows[0].at_s, time.time())
     return write_sample(folder, sample, labels, features, data_settings(project).time)

@@ -15,37 +15,37 @@ from typing import Any
 import numpy as np
 
 from coe.cascade.rounds import OWN_ROWS_S, AnsweredRows, Cost, Reason, Round, reason_to_replace
-from coe.errors import CannotCertify, Command, Infeasible, InvalidInput
+from coe.errors import CannotCertify, Command, Infeasible, InvalidInput, Problem
 from coe.ledger.input_sample import Reservoir
 from coe.project.answered_rows import write_answered_rows
 from coe.project.classifiers.kind import Classifiers
 from coe.project.classifiers.live.answer_history import AnswerHistory
 from coe.project.classifiers.live.candidate import drafting
 from coe.project.classifiers.live.data_key import data_keys, describe_sample, replacement_notes
-from coe.project.classifiers.live.observing import observe_service
-from coe.project.classifiers.live.refutation import live_evidence
+from coe.project.classifiers.live.incumbent import Incumbent
 from coe.project.classifiers.live.round_sample import FreshSample, answer_sample, fresh_sample, refutes
-from coe.project.classifiers.live.sample_shortfall import expected_shortfall
 from coe.project.classifiers.live.sample_table import create_export_folder, private_rows, write_sample
 from coe.project.classifiers.project import ClassifierProject
+from coe.project.classifiers.service_record import SharedRecord
 from coe.project.classifiers.stages.error_budget import recorded_attempts
 from coe.project.classifiers.stages.input_dtype import with_input_dtype
 from coe.project.classifiers.stages.inputs import data_settings, read_rows
 from coe.project.classifiers.stages.round_files import RoundSettings, row_keys
 from coe.project.file import FILE
-from coe.project.folder import ProjectFolder
+from coe.project.folder import ProjectFolder, location
 from coe.project.history import pin_notice
 from coe.project.kind import Output
 from coe.project.layout import HELD_OUT_FILE, SETTINGS_FILE, TRAINING_FILE
 from coe.report.money import dollars, monthly, monthly_invoice_usd
 from coe.storage import files
 from coe.types import Plan, Tokens
+from coe.types.pool import SERVER_RUNNER
 from coe.types.tables import PredictionTable
 
 MIN_SAMPLE_ROWS = 100
 
 
-def retrain(project: ClassifierProject, reservoirs: Sequence[Reservoir], now_s: float) -> Output:
+def retrain(incumbent: Incumbent, record: SharedRecord, reservoirs: Sequence[Reservoir], now_s: float) -> Output:
     """Add the routers' samples to the history, and run a round if they have enough new queries.
 
     Raises:
@@ -53,7 +53,7 @@ def retrain(project: ClassifierProject, reservoirs: Sequence[Reservoir], now_s: 
         Infeasible: It has to be replaced, but no new plan meets the requirements.
     """
     try:
-        output = _run_round(project, reservoirs, now_s)
+        output = _run_round(incumbent, record, reservoirs, now_s)
     except InvalidInput as error:
         if not any(str(Command("check", "--yes")) in str(problem.remedy) for problem in error.problems):
             raise
@@ -62,12 +62,13 @@ def retrain(project: ClassifierProject, reservoirs: Sequence[Reservoir], now_s: 
         remedy = f"approve them with `{Command('sample', '--recertify', '--yes')}`"
         raise InvalidInput(replace(problem, remedy=remedy) for problem in error.problems) from None
 
-    notice = pin_notice(project.cache)
+    notice = pin_notice(incumbent.project.cache)
     return replace(output, notes=[*output.notes, notice]) if notice and notice not in output.notes else output
 
 
-def _run_round(project: ClassifierProject, reservoirs: Sequence[Reservoir], now_s: float) -> Output:
-    store = AnswerHistory(project, now_s)
+def _run_round(incumbent: Incumbent, record: SharedRecord, reservoirs: Sequence[Reservoir], now_s: float) -> Output:
+    _require_known_reference(incumbent)
+    store = AnswerHistory(incumbent, now_s)
     store.add_samples(reservoirs)
 
     sample = fresh_sample(store, reservoirs)
@@ -75,30 +76,36 @@ def _run_round(project: ClassifierProject, reservoirs: Sequence[Reservoir], now_
         return _kept("The service has sampled no new queries.", "wait for queries")
 
     is_after_drift = sample.queries.restarted_s > store.history.released_until_s
-    running = None if is_after_drift else _valid_plan(project)
-    if waiting := _reason_to_wait(project, sample, running):
+    running = None if is_after_drift else incumbent.valid_plan()
+    if waiting := _reason_to_wait(incumbent, sample, running):
         return waiting
 
     answered, tokens = answer_sample(store, sample)
-    if running is not None and refutes(project, running, answered):
+    if running is not None and refutes(incumbent, running, answered):
         running = None
 
     rows = store.history.next_round(answered, is_after_drift=is_after_drift)
+    if not incumbent.has_rows and store.project.file.trains_students and len(rows.training) < len(rows.calibration):
+        rows = store.history.next_round(answered, is_after_drift=True)  # a new clone has no history either
+
     rows = rows._replace(training=store.latest(rows.training))
-    return _Trial(store, sample.queries, rows, tokens, running).run()
+    return _Trial(store, record, sample.queries, rows, tokens, running).run()
 
 
-def _valid_plan(project: ClassifierProject) -> Plan | None:
-    """Return the plan of the current data, unless it has none or audits refute its certificate."""
-    try:
-        observe_service(project, project.stages)
-        plan = project.plan()
-    except (CannotCertify, Infeasible):
-        return None
-    return None if live_evidence(project, plan).refutation else plan
+def _require_known_reference(incumbent: Incumbent) -> None:
+    """Raise `InvalidInput` if a round needs more of the reference model than the service's record says."""
+    if incumbent.has_rows:
+        return
+
+    project = incumbent.project
+    name = project.file.reference
+    if all(member.name != name or member.runner == SERVER_RUNNER for member in incumbent.pool.members):
+        rule = f"names another clone's sample, without which a round cannot plan {name}"
+        remedy = f"run it in that clone, or copy {project.data_files[0].parent} from there"
+        raise InvalidInput(Problem(location(project, "data"), rule, remedy=remedy))
 
 
-def _reason_to_wait(project: ClassifierProject, sample: FreshSample, running: Plan | None) -> Output | None:
+def _reason_to_wait(incumbent: Incumbent, sample: FreshSample, running: Plan | None) -> Output | None:
     """Return the message on a sample that is not ready. Waiting spends no error budget, and the queries stay unused."""
     rows = len(sample.queries.rows)
     max_rows = sample.queries.max_rows
@@ -107,7 +114,7 @@ def _reason_to_wait(project: ClassifierProject, sample: FreshSample, running: Pl
     min_rows = MIN_SAMPLE_ROWS
     if running is not None and running.cascade.certificate is not None:
         min_rows = max(min_rows, min(running.cascade.certificate.items, max_rows // 2))
-        if shortfall := expected_shortfall(project.stages, rows, labels=None):
+        if shortfall := incumbent.expected_shortfall(rows):
             min_rows = max(min_rows, shortfall.advised_rows)
 
     if rows < min_rows:
@@ -117,7 +124,8 @@ def _reason_to_wait(project: ClassifierProject, sample: FreshSample, running: Pl
         return _kept(f"The sample has {rows:,} new queries, and a round needs about {min_rows:,}.", step)
 
     if sample.is_being_answered and (missing := len(sample.unanswered)):
-        text = f"In its idle time, {project.file.reference} has yet to answer {missing:,} of {rows:,} sampled queries."
+        reference = incumbent.project.file.reference
+        text = f"In its idle time, {reference} has yet to answer {missing:,} of {rows:,} sampled queries."
         return _kept(text, "try again later. If the number does not fall, lower `service.ledger.input_rows`")
     return None
 
@@ -132,6 +140,7 @@ class _Trial:
 
     Attributes:
         store: The history, with the project and its current data.
+        record: The service's record, which is locked.
         queries: The round's sample.
         rows: Its division.
         tokens: The reference model's tokens for each row of the sample.
@@ -139,6 +148,7 @@ class _Trial:
     """
 
     store: AnswerHistory
+    record: SharedRecord
     queries: Reservoir
     rows: Round
     tokens: Tokens | None
@@ -147,8 +157,7 @@ class _Trial:
     def run(self) -> Output:
         """Return the check of the new cascade, or the reason for keeping the running one."""
         project = self.store.project
-        former = project.list_data()
-        running_cost = None if self.running is None else _cost_of(project, self.running)
+        former = self.store.incumbent.list_data()
 
         folder = create_export_folder(project, self._oldest_query_s, self.store.now_s)
         data = self._write_sample(folder)
@@ -158,7 +167,7 @@ class _Trial:
             self._write_round(folder, candidate.results)
             plan = self._test(candidate.results)
 
-            reason = None if plan is None else reason_to_replace(running_cost, _cost_of(candidate.results, plan))
+            reason = None if plan is None else self._reason_to_replace(candidate.results, plan)
             if plan is None or reason is None:
                 return _kept(self._describe(plan, None), "run the next round after more queries")
 
@@ -176,12 +185,19 @@ class _Trial:
         candidate.profiles()
 
         self.store.record_round(self.queries)
+        self.record.publish()
+
         try:
             return candidate.stages.plans.plan()
         except (CannotCertify, Infeasible):
             if self.running is None:
                 raise
             return None
+
+    def _reason_to_replace(self, candidate: ClassifierProject, plan: Plan) -> Reason | None:
+        priced = self.store.project if self.store.incumbent.has_rows else candidate
+        running_cost = None if self.running is None else _cost_of(priced, self.running)
+        return reason_to_replace(running_cost, _cost_of(candidate, plan))
 
     @property
     def _oldest_query_s(self) -> float:
@@ -200,13 +216,13 @@ class _Trial:
         """Write the held-out queries, and return the keys of `data` that name them."""
         project = self.store.project
         settings = data_settings(project)
-        inputs = project.stages.inputs
+        incumbent = self.store.incumbent
 
         splits = ["calibration"] * len(self.rows.calibration) + ["certification"] * len(self.rows.certification)
-        path, columns = write_sample(folder, self._held_out_queries, None, inputs.rows.features, settings.time, splits)
+        path, columns = write_sample(folder, self._held_out_queries, None, incumbent.features, settings.time, splits)
 
         dtype = {} if settings.dtype is None else {"dtype": settings.dtype}
-        return data_keys(project, self.queries, path) | {"classes": list(inputs.pool.classes)} | dtype | columns
+        return data_keys(project, self.queries, path) | {"classes": list(incumbent.pool.classes)} | dtype | columns
 
     def _write_round(self, folder: Path, candidate: ClassifierProject) -> None:
         """Write the round's settings, training rows and answers beside its sample."""
@@ -221,19 +237,23 @@ class _Trial:
 
     def _settings(self) -> RoundSettings:
         project = self.store.project
-        students = project.stages.students
-        assert students.teacher is not None
+        pool = self.store.incumbent.pool
+        reference = pool.member(project.file.reference)
 
-        replies: tuple[str, ...] = ()
-        if students.teacher.logged and students.log is not None:
-            replies = _typical_replies(students.log.replies(), students.teacher_predictions)
+        has_probs = not np.isin(self._held_out.probs, (0, 1)).all()
+        replies: tuple[str, ...] = (*pool.classes, "") if reference.logged else ()
+        if self.store.incumbent.has_rows:
+            students = project.stages.students
+            has_probs = students.teacher_predictions.probs is not None
+            if reference.logged and students.log is not None:
+                replies = _typical_replies(students.log.replies(), students.teacher_predictions)
 
         return RoundSettings(
-            reference=students.teacher.name,
-            classes=students.pool.classes,
-            columns=project.stages.inputs.rows.columns,
-            logged=students.teacher.logged,
-            has_probs=students.teacher_predictions.probs is not None,
+            reference=reference.name,
+            classes=pool.classes,
+            columns=pool.columns,
+            logged=reference.logged,
+            has_probs=has_probs,
             replies=replies,
             failed_rounds=self.rows.looks.questions,
             earlier_attempts=recorded_attempts(project.cache).questions,
@@ -256,7 +276,9 @@ class _Trial:
 
 def _cost_of(project: ClassifierProject, plan: Plan) -> Cost:
     unit_costs = project.stages.cascades.unit_costs()
-    calls_usd = sum(share * unit_costs[name] for name, share in plan.stats.calls.items())
+
+    # A student that this clone could not train has no price, which favors the running cascade.
+    calls_usd = sum(share * unit_costs.get(name, 0.0) for name, share in plan.stats.calls.items())
 
     reference_usd = unit_costs[plan.workload.reference]
     return Cost(monthly_invoice_usd(plan), calls_usd / reference_usd if reference_usd else 1.0)

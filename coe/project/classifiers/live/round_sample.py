@@ -24,6 +24,7 @@ from coe.ledger.answered_sample import SETTLING_S
 from coe.ledger.input_sample import Reservoir, SampledInput, StoredAnswer, content_of, merge_reservoirs
 from coe.members.base import make_runner
 from coe.project.classifiers.live.answer_history import AnswerHistory
+from coe.project.classifiers.live.incumbent import Incumbent
 from coe.project.classifiers.project import ClassifierProject
 from coe.project.classifiers.stages.log_tokens import extrapolated_tokens
 from coe.project.classifiers.stages.reference_answers import reference_predictions
@@ -34,6 +35,8 @@ from coe.types.tables import PredictionTable
 
 STOPPED_AFTER_S = 900.0
 """A router that lacks answers saves its sample every few minutes. After this long without that, it has stopped."""
+COUNTED_ROWS = 20
+"""The requests that count a hosted model's tokens, if neither the data nor a missing answer does."""
 
 
 class FreshSample(NamedTuple):
@@ -109,15 +112,24 @@ def answer_sample(store: AnswerHistory, sample: FreshSample) -> tuple[AnsweredRo
     known = dict(sample.known)
 
     missing = list({row.content: row for row in sample.unanswered}.values())
-    counted = store.project.stages.students.teacher_predictions
-    counted_x = store.project.stages.inputs.rows.x
+    incumbent = store.incumbent
+    if (
+        not (missing or incumbent.has_rows)
+        and incumbent.pool.member(store.project.file.reference).runner in HOSTED_RUNNERS
+    ):
+        missing = rows[:COUNTED_ROWS]
+
+    counted = None
+    counted_x = store.inputs_of(missing)
     if missing:
-        counted_x = store.inputs_of(missing)
-        counted = _ask_reference(store.project, counted_x)
+        counted = _ask_reference(incumbent, counted_x)
         answers = counted.answers[:, 0]
         one_hot = answers[:, None] == np.arange(len(counted.classes))
         probs = (one_hot if counted.probs is None else counted.probs[:, 0]).astype(np.float32)
         known |= {row.content: StoredAnswer(int(answers[n]), probs[n].tobytes()) for n, row in enumerate(missing)}
+    elif incumbent.has_rows:
+        counted = store.project.stages.students.teacher_predictions
+        counted_x = store.project.stages.inputs.rows.x
 
     is_full = len(rows) == sample.queries.max_rows
     chance = max(-row.priority for row in rows) if is_full and len(rows) > 1 else sample.queries.threshold
@@ -128,10 +140,13 @@ def answer_sample(store: AnswerHistory, sample: FreshSample) -> tuple[AnsweredRo
     return answered, _estimate_tokens(counted, counted_x, answered)
 
 
-def _ask_reference(project: ClassifierProject, x: NDArray[Any]) -> PredictionTable:
-    pricing = project.stages.pricing
-    member = project.stages.inputs.pool.member(project.file.reference)
-    pool = project.stages.inputs.pool.model_copy(update={"members": (member,)})
+def _ask_reference(incumbent: Incumbent, x: NDArray[Any]) -> PredictionTable:
+    project = incumbent.project
+    data = _as_data(incumbent, x)
+    pricing = incumbent.pricing(data)
+
+    member = incumbent.pool.member(project.file.reference)
+    pool = incumbent.pool.model_copy(update={"members": (member,)})
     lacking = f"has no answers of {member.name} to {len(x):,} sampled inputs"
 
     if member.logged and (pricing.is_server_on_gpus(member) or _is_too_large(project, pool)):
@@ -142,10 +157,10 @@ def _ask_reference(project: ClassifierProject, x: NDArray[Any]) -> PredictionTab
 
     announce(project, f"The service {lacking}, so the model is asked now.")
     if member.runner == HOSTED_RUNNER:
-        return reference_predictions(project, pool, _as_data(project, x), pricing.confirm_requests)
+        return reference_predictions(project, pool, data, pricing.confirm_requests)
 
     pricing.confirm_requests(pool, len(x))
-    return run_models(project, pool, _as_data(project, x), partial(project.progress, f"running {member.name}"))
+    return run_models(project, pool, data, partial(project.progress, f"running {member.name}"))
 
 
 def _is_too_large(project: ClassifierProject, pool: Pool) -> bool:
@@ -153,24 +168,23 @@ def _is_too_large(project: ClassifierProject, pool: Pool) -> bool:
         return runner.inner.is_too_large()
 
 
-def _as_data(project: ClassifierProject, x: NDArray[Any]) -> DataSet:
+def _as_data(incumbent: Incumbent, x: NDArray[Any]) -> DataSet:
     """Return live inputs as unlabeled rows in the format of the project's data."""
-    rows = project.stages.inputs.rows
     return DataSet(
         x=x,
         y=np.full(len(x), -1),
         items=np.arange(1, len(x) + 1).astype(np.str_),
         splits=np.full(len(x), "certification"),
-        classes=project.stages.inputs.pool.classes,
+        classes=incumbent.pool.classes,
         sample="traffic",
-        features=rows.features,
-        columns=rows.columns,
+        features=incumbent.features,
+        columns=incumbent.pool.columns,
     )
 
 
-def _estimate_tokens(counted: PredictionTable, counted_x: NDArray[Any], rows: AnsweredRows) -> Tokens | None:
+def _estimate_tokens(counted: PredictionTable | None, counted_x: NDArray[Any], rows: AnsweredRows) -> Tokens | None:
     """Return the tokens of some rows, from the sizes of their inputs and the tokens of other rows."""
-    if counted.tokens is None:
+    if counted is None or counted.tokens is None:
         return None
 
     sizes = np.array([len(content_of(item)) for x in (counted_x, rows.x) for item in x])
@@ -179,20 +193,22 @@ def _estimate_tokens(counted: PredictionTable, counted_x: NDArray[Any], rows: An
     return None if tokens is None else tokens[len(counted) :]
 
 
-def refutes(project: ClassifierProject, plan: Plan, sample: AnsweredRows) -> bool:
+def refutes(incumbent: Incumbent, plan: Plan, sample: AnsweredRows) -> bool:
     """Return whether a uniform sample shows that a plan's cascade differs more often than its guarantee allows.
 
     A cascade with a hosted cheap model is not run, because that would need approval. Only its audits can refute it.
     """
+    project = incumbent.project
+    models = project.pool if incumbent.has_rows else incumbent.pool
     cascade = plan.cascade.unmonitored
     reference = plan.workload.reference
-    cheap = tuple(project.pool.member(name) for name in cascade.members if name != reference)
+    cheap = tuple(models.member(name) for name in cascade.members if name != reference)
     sample = sample.rows(sample.answers >= 0)
     if not cheap or not len(sample) or any(member.runner in HOSTED_RUNNERS for member in cheap):
         return False
 
-    pool = project.pool.model_copy(update={"members": cheap})
-    table = run_models(project, pool, _as_data(project, sample.x), partial(project.progress, "testing the cascade"))
+    pool = models.model_copy(update={"members": cheap})
+    table = run_models(project, pool, _as_data(incumbent, sample.x), partial(project.progress, "testing the cascade"))
     outputs: dict[str, Any] = {"answers": sample.answers[:, None], "probs": sample.probs[:, None], "tokens": None}
     of_reference = replace(table, members=(reference,), sources={}, **outputs)
 
