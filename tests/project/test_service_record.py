@@ -226,7 +226,11 @@ def test_a_fresh_clone_of_the_same_commit_keeps_the_plan(shop, cluster, clone, m
 
 
 def test_one_clone_replans_and_another_applies_that_once_the_nodes_are_there(shop, cluster, clone):
-    edit(shop, promise={"differs": "at most 2% from large", "p99": "5 s", "load": "100/s"})
+    edit(
+        shop,
+        promise={"differs": "at most 2% from large", "p99": "5 s", "load": "100/s"},
+        placement={"large": {"share": 1}},
+    )
     up(shop)
     estimated = cluster.plan
     serve(coe.open(shop), 2.5 * PLANNED_S)
