@@ -110,6 +110,7 @@ nav:
       - Operations:
           - retraining.md
           - rollback.md
+          - teams.md
           - security.md
           - ledger.md
           - cost-allocation.md
