@@ -53,6 +53,7 @@ format: setup
 # Regenerate the reference and the examples, and build the documentation in build/site.
 docs: setup
 	$(BIN)/python -m docs.reference
+	$(BIN)/python -m docs.store_table
 	$(BIN)/python -m docs.examples
 	NO_MKDOCS_2_WARNING=1 $(BIN)/mkdocs build --strict
 

@@ -15,6 +15,7 @@ from typing import TYPE_CHECKING
 from coe.errors import CannotCertify, Command, GateExceeded, InvalidInput, Problem
 from coe.members.deployment_entry import running_applications
 from coe.project import consent
+from coe.project.folder import locked
 from coe.project.history import pinned_histories
 from coe.project.kind import (
     BenchOptions,
@@ -199,11 +200,13 @@ class Classifiers(ProjectKind):
         from coe.scheduler.corrections import reweighted
         from coe.simulator.trial import Trial
 
-        plan = self.results.plan()
-        table = self.results.predictions()
+        with locked(self.results, "coe simulate"):
+            plan = self.results.plan()
+            table = self.results.predictions()
+            profiles = self.results.profiles()
+
         rows = table.split("test" if (table.splits == "test").any() else "certification")
         rows = reweighted(rows, self.results.stages.plans.observed_reaches())
-        profiles = self.results.profiles()
         listed_types = tuple(offer.node_type for offer in self.results.stages.plans.prices.offers)
         return Trial(plan, profiles, rows, scenario, listed_types=listed_types)
 
