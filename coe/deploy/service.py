@@ -15,8 +15,7 @@ from dataclasses import dataclass
 from typing import Any
 
 import ray
-from ray import serve
-from ray.serve.schema import ApplicationStatusOverview, DeploymentStatusOverview
+from ray.serve.schema import ApplicationStatus
 
 from coe.cluster.autoscaler import read_autoscaler
 from coe.cluster.labels import NODE_TYPE_LABEL
@@ -24,7 +23,7 @@ from coe.cluster.nodes import HEAD as HEAD
 from coe.cluster.nodes import Matching, Node, living, possible_offers
 from coe.cost.catalog import bundled_catalog
 from coe.cost.machines import name_of, price_list
-from coe.deploy.applications import statuses
+from coe.deploy.applications import serve_details, statuses
 from coe.deploy.build import APPLICATION
 from coe.deploy.connection import connected
 from coe.deploy.ledger_files import fetch_ledger as fetch_ledger
@@ -40,7 +39,7 @@ READY_S = 180.0
 LOADING_S = 1800.0
 """The same while a replica starts: it may load its weights over a slow network."""
 TELL_S = 30.0
-POLL_S = 0.1
+POLL_S = 0.25
 DETAILS_S = 5.0
 """Seconds between two looks at all replicas while no status changes. Each takes CPU time that starting replicas need."""
 ON_HEAD = {"num_cpus": 0, "resources": {HEAD: 0.001}}
@@ -233,25 +232,37 @@ class Rollout:
 
 def rollout(name: str) -> Rollout:
     """The state of an application on the connected cluster."""
-    application = serve.status().applications.get(name)
+    application = _details_of(name)
     if application is None:
         return Rollout()
-    if application.status.value == "DEPLOY_FAILED":
+    if application["status"] == "DEPLOY_FAILED":
         return Rollout(failure=_why_failed(application))
-    models = {name: d for name, d in application.deployments.items() if "@" in name}  # the others are router or gateway
+
+    # The other deployments are routers or gateways.
+    models = {name: d for name, d in application["deployments"].items() if "@" in name}
     late = {name.partition("@")[0] for name, d in models.items() if not _is_ready(d)}
     return Rollout(
         ready=tuple(sorted({name.partition("@")[0] for name in models} - late)),
         waiting=tuple(sorted(late)),
-        is_starting=any(d.replica_states.get("STARTING") for d in application.deployments.values()),
-        is_complete=application.status.value == "RUNNING",
+        is_starting=any(_has_replica(d, "STARTING") for d in application["deployments"].values()),
+        is_complete=application["status"] == "RUNNING",
     )
 
 
-def _is_ready(deployment: DeploymentStatusOverview) -> bool:
+def _details_of(name: str) -> dict[str, Any] | None:
+    """Return an application's entry in Serve's details. `serve.status()` would pickle a class for each deployment."""
+    application: dict[str, Any] | None = serve_details().get("applications", {}).get(name)
+    return application
+
+
+def _has_replica(deployment: dict[str, Any], state: str) -> bool:
+    return any(replica["state"] == state for replica in deployment["replicas"])
+
+
+def _is_ready(deployment: dict[str, Any]) -> bool:
     """Return whether a deployment is healthy, or is serving while autoscaling changes its number of replicas."""
-    is_scaling = deployment.status.value in ("UPSCALING", "DOWNSCALING")
-    return deployment.status.value == "HEALTHY" or (is_scaling and bool(deployment.replica_states.get("RUNNING")))
+    is_scaling = deployment["status"] in ("UPSCALING", "DOWNSCALING")
+    return deployment["status"] == "HEALTHY" or (is_scaling and _has_replica(deployment, "RUNNING"))
 
 
 def ask(url: str, *, from_head: bool = False) -> tuple[int, str]:
@@ -289,30 +300,30 @@ def wait_until_running(address: str, timeout_s: float, name: str = APPLICATION) 
     deadline = time.monotonic() + timeout_s
     with connected(address):
         while True:
-            seen, application = statuses(name), serve.status().applications.get(name)
-            status = "NOT_STARTED" if application is None else str(application.status.value)
+            seen, application = statuses(name), _details_of(name)
+            status = "NOT_STARTED" if application is None else ApplicationStatus(application["status"]).value
             if status == "RUNNING":
                 return
             if application is not None and status == "DEPLOY_FAILED":
                 raise Unavailable(_why_failed(application))
             if time.monotonic() > deadline:
-                deployments = {} if application is None else application.deployments
-                waiting = [f"{name}: {d.status.value} {d.message}" for name, d in deployments.items()]
+                deployments = {} if application is None else application["deployments"]
+                waiting = [f"{name}: {d['status'].value} {d['message']}" for name, d in deployments.items()]
                 raise Unavailable(
                     f"the service is {status} after {timeout_s:.0f} s:\n" + _last_lines("\n".join(waiting))
                 )
             _wait_for_change(name, seen, min(DETAILS_S, deadline - time.monotonic()))
 
 
-def _why_failed(application: ApplicationStatusOverview) -> str:
+def _why_failed(application: dict[str, Any]) -> str:
     """The message for a deployment that Serve has given up, with the exceptions of its models."""
     broken = {
-        name.partition("@")[0]: _reason(_COLORS.sub("", d.message))
-        for name, d in application.deployments.items()
-        if d.status.value in ("DEPLOY_FAILED", "UNHEALTHY") and d.message
+        name.partition("@")[0]: _reason(_COLORS.sub("", d["message"]))
+        for name, d in application["deployments"].items()
+        if d["status"] in ("DEPLOY_FAILED", "UNHEALTHY") and d["message"]
     }
     reasons = [error if error.startswith(f"{name} ") else f"{name}: {error}" for name, error in broken.items()]
-    return "the service could not be deployed:\n" + ("\n".join(reasons) or _last_lines(application.message))
+    return "the service could not be deployed:\n" + ("\n".join(reasons) or _last_lines(application["message"]))
 
 
 def _reason(message: str) -> str:

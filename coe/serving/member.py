@@ -27,8 +27,6 @@ from coe.serving.batch_executor import BatchExecutor
 from coe.serving.gpu_layout import GpuReservation
 from coe.serving.logs import write_to_serves_log
 from coe.serving.model_loading import check_outputs, loaded, replica_device
-from coe.serving.model_loading import device_of as device_of
-from coe.serving.model_loading import loaded_on as loaded_on
 from coe.serving.pipeline import build_pipeline
 from coe.serving.replica_server import PredictBatch, ReplicaServer
 from coe.serving.transport import Address

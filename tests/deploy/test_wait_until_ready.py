@@ -3,7 +3,6 @@
 from __future__ import annotations
 
 from collections.abc import Iterator
-from types import SimpleNamespace as Record
 
 import pytest
 
@@ -25,16 +24,18 @@ class Clock:
         self.now_s += 60.0
 
 
-def application(status: str, **models: str) -> Record:
+def application(status: str, **models: str) -> dict:
     """An application of Serve with a router and these models; each is HEALTHY, or has a replica that is STARTING, or none."""
     deployments = {
-        f"{name}@here": Record(
-            status=Record(value="HEALTHY" if state == "HEALTHY" else "UPDATING"), replica_states={state: 1}, message=""
-        )
+        f"{name}@here": {
+            "status": "HEALTHY" if state == "HEALTHY" else "UPDATING",
+            "replicas": [{"state": state}],
+            "message": "",
+        }
         for name, state in models.items()
     }
-    deployments["router"] = Record(status=Record(value="HEALTHY"), replica_states={"RUNNING": 1})
-    return Record(status=Record(value=status), message="\x1b[31mno such file", deployments=deployments)
+    deployments["router"] = {"status": "HEALTHY", "replicas": [{"state": "RUNNING"}]}
+    return {"status": status, "message": "\x1b[31mno such file", "deployments": deployments}
 
 
 @pytest.fixture
@@ -44,15 +45,15 @@ def clock(monkeypatch: pytest.MonkeyPatch) -> Clock:
     return found
 
 
-def serving(monkeypatch: pytest.MonkeyPatch, states: Iterator[Record], ready: int) -> None:
+def serving(monkeypatch: pytest.MonkeyPatch, states: Iterator[dict], ready: int) -> None:
     """Have Serve report these states one after the other, and `/readyz` this HTTP status."""
-    monkeypatch.setattr(service.serve, "status", lambda: Record(applications={"shop": next(states)}))
+    monkeypatch.setattr(service, "serve_details", lambda: {"applications": {"shop": next(states)}})
     monkeypatch.setattr(service, "statuses", lambda _: [])
     monkeypatch.setattr(service, "_response", lambda _: (ready, ""))
 
 
 def test_models_that_load_for_long_are_waited_for_and_told(monkeypatch: pytest.MonkeyPatch, clock: Clock) -> None:
-    def states() -> Iterator[Record]:
+    def states() -> Iterator[dict]:
         for _ in range(10):
             yield application("DEPLOYING", small="HEALTHY", large="STARTING")
         yield application("RUNNING", small="HEALTHY", large="HEALTHY")
@@ -79,7 +80,7 @@ def test_models_that_load_for_long_are_waited_for_and_told(monkeypatch: pytest.M
 )
 @pytest.mark.usefixtures("clock")
 def test_where_it_gives_up_it_says_what_answers(
-    monkeypatch: pytest.MonkeyPatch, state: Record, ready: int, told: str
+    monkeypatch: pytest.MonkeyPatch, state: dict, ready: int, told: str
 ) -> None:
     serving(monkeypatch, iter([state] * 100), ready)
     with pytest.raises(Unavailable, match=told):
@@ -88,11 +89,8 @@ def test_where_it_gives_up_it_says_what_answers(
 
 def test_a_model_that_cannot_start_is_named_with_its_exception(monkeypatch: pytest.MonkeyPatch, clock: Clock) -> None:
     state = application("DEPLOY_FAILED", small="HEALTHY", large="NONE")
-    broken = state.deployments["large@here"]
-    broken.status, broken.message = (
-        Record(value="DEPLOY_FAILED"),
-        "Traceback\n  line 3\n\x1b[31mKeyError: 'age'\x1b[0m\n",
-    )
+    broken = state["deployments"]["large@here"]
+    broken.update(status="DEPLOY_FAILED", message="Traceback\n  line 3\n\x1b[31mKeyError: 'age'\x1b[0m\n")
     serving(monkeypatch, iter([state] * 9), 0)
     with pytest.raises(Unavailable, match="could not be deployed:\nlarge: KeyError: 'age'\nNothing is being served"):
         service.wait_until_ready("shop", URL)

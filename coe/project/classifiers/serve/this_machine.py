@@ -21,7 +21,7 @@ from coe.project.classifiers.serve.local_plan import RAY_UNITS, gpu_notes, gpus_
 from coe.project.folder import Notify
 from coe.project.rollout import fleet_here
 from coe.project.shutdown import down
-from coe.serving.member import device_of, loaded_on
+from coe.serving.model_loading import device_of, loaded_on
 from coe.types import Fleet, Offer, Placement, Plan
 
 ESTIMATED = "All models run on this machine; costs are estimates for the planned instance types."
