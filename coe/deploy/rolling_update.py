@@ -1,53 +1,51 @@
-"""Updates a running application in steps, with as little downtime as possible.
+"""Updates a running application in steps, with as little downtime as possible. Every way to deploy takes these steps.
 
-1. Changed and new models start beside the running ones: on a node with room, or else on an additional node.
-2. Models that can get neither restart one at a time, while the others answer.
+1. Changed and new models start beside the running ones: together if they have room, or else one at a time.
+2. If a new replica gets neither room nor an additional node, the fewest old replicas stop for it.
 3. The router switches to the new plan. It restarts only if its own settings have changed.
+4. The replicas that the new plan does not need stop.
 
-If the only router fills its node, a new one starts there without reserving resources. Once the old router has stopped,
-a third one takes over with the reservation.
+`coe.deploy.update_steps` makes the decisions, and `coe.deploy.step_watch` finds the replicas that are blocked.
 """
 
 from __future__ import annotations
 
-import asyncio
-import math
-import time
-from collections.abc import Callable, Collection, Iterable, Iterator, Mapping, Sequence
-from concurrent.futures import ThreadPoolExecutor
-from dataclasses import dataclass, field, replace
+from collections import Counter
+from collections.abc import Callable, Collection, Mapping, Sequence
+from dataclasses import replace
 from types import MappingProxyType
 
-import ray
 from ray.serve import Deployment
 
-from coe.cluster.autoscaler import read_autoscaler
 from coe.cluster.deployment_names import planned_name
 from coe.cluster.keeper import BESIDE, KEEPER
 from coe.cluster.labels import NODE_TYPE_LABEL
-from coe.cluster.nodes import HEAD, is_selected, living
 from coe.deploy.applications import GATEWAY, applications, deployed, send, submitted_deployments
 from coe.deploy.initial_replicas import sized_for_current_load, starting_at
-from coe.deploy.surge import wait_for_nodes
+from coe.deploy.live_cluster import LiveCluster
+from coe.deploy.room import Demand, ReplicaClaim, Room
+from coe.deploy.step_watch import StepWatch, model_names
+from coe.deploy.update_steps import Disruption, Goal, StepPlanner
 from coe.errors import Unavailable
-from coe.serving.gpu_layout import Reservations, gpus_of, read_reservations
-from coe.serving.replica_discovery import Replicas
-from coe.serving.scaling_policy import ROUTER
+from coe.router.balancing import ROUTER
+from coe.router.scaling import Bounds
 from coe.utils.private_api import (
     BuiltApplication,
     autoscaling_config,
-    available_resources_per_node,
     deployment_version,
     max_replicas_per_node,
     replica_counts,
-    running_replica_ids,
+    with_fixed_replicas,
 )
 
-_ROUNDING = 1e-6
 NODE_SURGE_PERCENT = 20
 """The share of a deployment's replicas, rounded up, for which an update rents additional nodes."""
 ENDED_S = 15.0
 """Seconds that replicas which have just been told to end may still use their machines."""
+REPACK_S = 150.0
+"""The time that the router gets to begin moving a replica to another GPU."""
+
+_FREE_NODES = "check `ray status` and `serve status`, then free these nodes or add more of the same types"
 
 
 def roll_out(
@@ -68,8 +66,8 @@ def roll_out(
         needs_room: Whether to reject a new application for which the nodes have no capacity.
     """
     is_new = after.name not in applications()
-    if is_new and needs_room and not _can_grow(after):
-        _wait_for_room(after)
+    if is_new and needs_room:
+        _wait_for_room(after, LiveCluster(after.name, notify))
 
     running = [] if is_new else deployed(after.name) or _left_by_unfinished_update(after)
     update_in_steps(running, after, send, wait, notify, loading_s)
@@ -83,32 +81,11 @@ def update_in_steps(
     notify: Callable[[str], None],
     loading_s: Mapping[str, float] = MappingProxyType({}),
 ) -> None:
-    """Replace the `running` deployments. `submit` passes a step to Ray Serve; see `roll_out` for the others."""
-    before = replace(after, deployments=list(running)) if running else None
-    room = room_on_cluster(after.name)
-    replicas = replica_counts(after.name)
-    can_grow = _can_grow(after)
+    """Replace the `running` deployments. Without any, as for a broken application, all changes start at once.
 
-    # The first step asks for additional nodes. If one is refused, plan the update again without it.
-    without_node: set[str] = set()
-    while True:
-        change = changeover(before, after, room, replicas, can_grow=can_grow, without_node=without_node)
-        for note in change.notes(loading_s):
-            notify(note)
-
-        first_step, *later_steps = change.steps()
-        submit(first_step)
-        refused = _wait_for_new_replicas(change, notify) if can_grow else set()
-        if not refused:
-            break
-
-        notify(f"the cluster added no node for {_model_names(refused)}, so the old replicas must stop first")
-        without_node |= refused
-
-    wait()
-    for step in later_steps:
-        submit(step)
-        wait()
+    `submit` passes a step to Ray Serve; see `roll_out` for the other arguments.
+    """
+    _Update(running, after, submit, wait, notify, loading_s).run()
 
 
 def update_at_once(
@@ -118,14 +95,301 @@ def update_at_once(
     update_in_steps([], after, submit, lambda: None, notify)
 
 
-def _wait_for_new_replicas(change: Changeover, notify: Callable[[str], None]) -> set[str]:
-    """Wait for the models of the first step, and return those that need the place of running replicas."""
-    watched = {name for name in change.beside if "@" in name}
-    while watched and (refused := wait_for_nodes(change.after.name, watched, notify)):
-        if refused & change.on_new_nodes:
-            return refused & change.on_new_nodes
-        watched -= refused
-    return set()
+class _Update:
+    """One update. `_step` holds the deployments that Ray Serve gets, and changes from the old ones to the new."""
+
+    def __init__(
+        self,
+        running: Sequence[Deployment],
+        after: BuiltApplication,
+        submit: Callable[[BuiltApplication], None],
+        wait: Callable[[], None],
+        notify: Callable[[str], None],
+        loading_s: Mapping[str, float],
+    ) -> None:
+        self._after = after
+        self._submit = submit
+        self._wait = wait
+        self._notify = notify
+        self._loading_s = loading_s
+        self._cluster = LiveCluster(after.name, notify)
+        self._watch = StepWatch(self._cluster, notify, can_grow=_can_grow(after, self._cluster))
+
+        self._router = str(after.ingress_deployment_name)
+        self._step = {deployment.name: deployment for deployment in running}
+        self._new = {deployment.name: deployment for deployment in after.deployments}
+
+        self._old_counts = {name: self._watch.reading.running(name) for name in self._step | self._new}
+        self._initial = sized_for_current_load(running, after.deployments, self._old_counts)
+        self._goals = {name: Goal(demand_of(deployment), 0, 0) for name, deployment in self._step.items()}
+        self._goals |= {name: self._goal_of(deployment) for name, deployment in self._new.items()}
+
+        self._waiting = {name for name in self._new if name != self._router and self._needs_replicas(name)}
+        self._started: set[str] = set()
+        """The deployments that start replicas in the current step."""
+        self._displaced: set[str] = set()
+        """The deployments that have given up replicas in the current step, and must get them back."""
+        self._has_switched = False
+
+    def run(self) -> None:
+        """Take all steps."""
+        if self._step:
+            self._update_models()
+            self._update_router()
+        else:
+            self._start_all()
+
+        self._submit(self._after)
+        self._wait()
+
+    # --- The steps ---
+
+    def _start_all(self) -> None:
+        self._step = self._new | {self._router: _rejecting(self._new[self._router])}
+        self._has_switched = True
+
+        if any(self._old_counts.values()):
+            self._started.add(self._router)
+            for name in sorted(self._waiting):
+                self._start(name)
+        self._complete_step()
+
+    def _update_models(self) -> None:
+        # A model that shrinks keeps its replicas for as long as the old plan is served.
+        for name in self._new.keys() - self._waiting - {self._router}:
+            if self._goals[name].replicas >= self._old_counts[name]:
+                self._step[name] = self._new[name]
+
+        self._resume_unfinished()
+        for name in [name for name in self._waiting if planned_name(name) == KEEPER]:
+            self._start(name)
+
+        while self._waiting or self._started:
+            if all(planned_name(name) == KEEPER for name in self._started):
+                self._start_next_models()
+            self._complete_step()
+
+    def _resume_unfinished(self) -> None:
+        """Put what an earlier update left unfinished into the first step, which could not complete beside it."""
+        for name in list(filter(self._is_unfinished, self._step)):
+            if name == self._router:
+                self._switch_router_early()
+                for model in sorted(self._waiting):
+                    self._start(model)
+            elif name in self._new:
+                self._start(name)
+            elif self._is_half_replaced(name):
+                del self._step[name]
+            else:
+                self._step[name] = with_fixed_replicas(self._step[name], self._old_counts[name])
+
+    def _start_next_models(self) -> None:
+        planner = self._planner()
+        crowded = {name for name in self._waiting if planner.forecast(name) != Disruption()}
+        renting = {name for name in crowded if self._watch.may_rent(name, self._goals[name].demand)}
+        chosen = set(planner.next_models(self._waiting - crowded if renting else self._waiting))
+
+        if seamless := chosen - crowded:
+            self._notify(f"starting next to the running replicas, without downtime: {model_names(seamless)}")
+        if renting:
+            self._notify(f"requesting additional nodes while the running replicas answer: {model_names(renting)}")
+
+        for name in chosen | renting:
+            rents = self._watch.may_rent(name, self._goals[name].demand) and not planner.fit_at_once([name])
+            self._start(name, NODE_SURGE_PERCENT if rents else BESIDE)
+
+    def _update_router(self) -> None:
+        """Switch the router, or the gateway, to the new version before the replicas that it no longer calls stop."""
+        router = self._new[self._router]
+        if not self._needs_replicas(self._router):
+            if any(
+                goal.replicas < self._old_counts[name] or name not in self._new for name, goal in self._goals.items()
+            ):
+                self._deploy_router(router)
+            return
+
+        # A gateway holds the state of its routes, so there are never two.
+        has_room = self._planner().forecast(self._router) == Disruption()
+        is_single = min(self._old_counts[self._router], self._goals[self._router].replicas) <= 1
+        if self._router == GATEWAY or not (has_room or is_single):
+            if is_single and self._is_replaced(self._router):
+                self._notify(
+                    f"restarting the {self._router}, whose settings or release changed: for a few seconds, "
+                    "all queries are rejected with 503 and Retry-After"
+                )
+            self._deploy_router(_rejecting(router))
+            return
+
+        self._notify(f"starting next to the running replicas, without downtime: {self._router}")
+        if not has_room and self._is_replaced(self._router):
+            self._deploy_router(_without_claim(router))
+        self._deploy_router(router.options(max_surge_percent=BESIDE))
+
+    def _deploy_router(self, router: Deployment) -> None:
+        if self._router != GATEWAY and self._needs_replicas(self._router):
+            self._started.add(self._router)
+
+        self._step[self._router] = router
+        self._has_switched = True
+        self._complete_step()
+
+    def _switch_router_early(self) -> None:
+        router = self._new[self._router]
+        is_replaced = self._is_replaced(self._router) or self._is_half_replaced(self._router)
+        self._step[self._router] = _without_claim(router) if is_replaced and self._router != GATEWAY else router
+        self._started.add(self._router)
+        self._has_switched = True
+
+    def _start(self, name: str, surge_percent: int = BESIDE) -> None:
+        """Put a deployment's new version into the step, such that its replicas start before the old ones stop."""
+        deployment = self._new[name]
+        if name in self._initial:
+            deployment = starting_at(deployment, self._initial[name])
+
+        self._step[name] = deployment.options(max_surge_percent=surge_percent)
+        self._waiting.discard(name)
+        self._displaced.discard(name)
+        self._started.add(name)
+
+    def _submit_step(self) -> None:
+        # Ray Serve starts new deployments in this order, which has the largest shares first.
+        names = [name for name in self._new | self._step if name in self._step]
+        self._submit(replace(self._after, deployments=[self._step[name] for name in names]))
+
+    def _complete_step(self) -> None:
+        self._submit_step()
+        has_room = self._make_room_until(self._is_placed)
+
+        while self._displaced:
+            self._start(max(sorted(self._displaced), key=lambda name: self._goals[name].demand.size))
+            self._submit_step()
+            has_room = has_room and self._make_room_until(self._is_placed)
+        self._wait()
+
+        # Ray Serve reports success as soon as autoscaling resizes a deployment, even in the middle of its update.
+        if has_room and not self._make_room_until(self._is_updated):
+            self._wait()
+        self._waiting |= self._displaced
+        self._started.clear()
+
+    # --- Making room ---
+
+    def _make_room_until(self, is_done: Callable[[str], bool]) -> bool:
+        """Return whether all deployments of the step get done. If not, `wait` has the time limit and the error."""
+        if not self._started:
+            return True
+
+        for _ in self._watch.poll(self._started):
+            if all(map(is_done, self._started)):
+                return True
+
+            blocked = self._watch.blocked(self._started)
+            if blocked and not any(self._make_room(name, blocked) for name in blocked):
+                for name in blocked:
+                    self._notify(f"{self._shortage(name)}, even without the old replicas; {_FREE_NODES}")
+                return False
+        return False
+
+    def _make_room(self, name: str, blocked: Collection[str]) -> bool:
+        """Take one action for a deployment's blocked replica, and return whether there was any."""
+        planner = self._planner()
+        replicas = planner.replicas_to_stop(name)
+        disruption = planner.disruption(replicas)
+
+        is_harmless = replicas and not (disruption.kept or disruption.outages)
+        if not is_harmless and self._watch.quiet_s < REPACK_S and planner.can_repack(name, blocked):
+            self._watch.notify_once(f"{self._shortage(name)}; waiting for the router to move smaller replicas")
+        elif not replicas:
+            return False
+        elif not self._has_switched and (disruption.routers or self._is_new_plan_ahead(replicas)):
+            self._notify(f"{self._shortage(name)}; switching the router to the new plan first")
+            self._switch_router_early()
+            self._submit_step()
+        else:
+            self._notify(f"{self._shortage(name)}; {self._describe_stop(replicas, planner)}")
+            self._stop(replicas, planner.room)
+        return True
+
+    def _stop(self, replicas: Sequence[ReplicaClaim], room: Room) -> None:
+        """Stop replicas, and keep Ray Serve from starting the same version in their place."""
+        superseded = {replica.id for replica in self._watch.reading.replicas if replica.is_outdated}
+        resized = Counter(replica.deployment for replica in replicas if replica.id not in superseded)
+
+        # If the number fell first, Ray Serve would choose the replicas. This way it cancels their successors.
+        for replica in replicas:
+            if resized[replica.deployment] < room.counts[replica.deployment]:
+                self._cluster.stop(replica)
+
+        for name, count in resized.items():
+            remaining = room.counts[name] - count
+            self._step[name] = with_fixed_replicas(self._step[name], remaining)
+            if remaining < self._goals[name].replicas:
+                self._displaced.add(name)
+        if resized:
+            self._submit_step()
+
+    def _is_new_plan_ahead(self, stopped: Sequence[ReplicaClaim]) -> bool:
+        """Return whether a stop leaves a removed model a smaller part of its replicas than all new models have."""
+        running = self._watch.reading.running
+        removed = Counter(replica.deployment for replica in stopped if replica.deployment not in self._new)
+        old_parts = [(running(name) - count) / max(1, self._old_counts[name]) for name, count in removed.items()]
+        new_parts = [running(name) / goal.replicas for name, goal in self._goals.items() if goal.replicas]
+        return bool(removed) and min(old_parts) < min(new_parts)
+
+    def _shortage(self, name: str) -> str:
+        demand = self._goals[name].demand
+        return f"no room on {_node_type(name, demand)} for a new replica of {model_names([name])}, which needs {demand}"
+
+    def _describe_stop(self, replicas: Sequence[ReplicaClaim], planner: StepPlanner) -> str:
+        counts = Counter(replica.deployment for replica in replicas)
+        parts = [f"{count} of {planner.room.counts[name]} of {model_names([name])}" for name, count in counts.items()]
+        sentences = [f"stopping running replicas first: {', '.join(parts)}"]
+
+        for name in planner.outages(replicas):
+            model = model_names([name])
+            duration = f"for about {self._loading_s[model]:.0f} s" if model in self._loading_s else "meanwhile"
+            if name in self._new or not self._has_switched:
+                sentences.append(f"{model} is unavailable {duration}, which another node would avoid")
+        return "; ".join(sentences)
+
+    # --- The state of a deployment ---
+
+    def _planner(self) -> StepPlanner:
+        room = self._watch.room()
+        replaced = set(filter(self._is_replaced, self._new))
+        replicas = tuple(replace(r, is_outdated=True) if r.deployment in replaced else r for r in room.replicas)
+        return StepPlanner(Room(room.spaces, replicas), self._goals, self._router)
+
+    def _goal_of(self, deployment: Deployment) -> Goal:
+        bounds = _replica_bounds(deployment)
+        replicas = bounds.clamp(self._initial.get(deployment.name, self._old_counts[deployment.name]))
+        return Goal(demand_of(deployment), replicas, bounds.minimum)
+
+    def _needs_replicas(self, name: str) -> bool:
+        if name not in self._step:
+            return True
+        kept = 0 if self._is_replaced(name) else self._watch.reading.running(name)
+        return kept < self._goals[name].replicas
+
+    def _is_replaced(self, name: str) -> bool:
+        return name in self._step and _restarts(self._step[name], self._new[name])
+
+    def _is_half_replaced(self, name: str) -> bool:
+        reading = self._watch.reading
+        return name in reading.failed or any(replica.is_outdated for replica in reading.of(name))
+
+    def _is_unfinished(self, name: str) -> bool:
+        return self._is_half_replaced(name) or self._old_counts[name] < min_replicas(self._step[name])
+
+    def _is_placed(self, name: str) -> bool:
+        reading = self._watch.reading
+        placed = sum(bool(replica.node_id) and not replica.is_outdated for replica in reading.of(name))
+        return placed >= reading.targets.get(name, 1)
+
+    def _is_updated(self, name: str) -> bool:
+        reading = self._watch.reading
+        needed = min(reading.targets.get(name, 1), self._goals[name].replicas)
+        return not self._is_half_replaced(name) and reading.running(name) >= needed
 
 
 def is_serving(deployments: Sequence[Deployment], replicas: Mapping[str, int]) -> bool:
@@ -136,9 +400,11 @@ def is_serving(deployments: Sequence[Deployment], replicas: Mapping[str, int]) -
 
 
 def replaces_replicas(running: Sequence[Deployment], new: Sequence[Deployment]) -> bool:
-    """Return whether a new version adds, removes or restarts any deployment."""
+    """Return whether a new version adds, removes, enlarges or restarts any deployment."""
     old = {deployment.name: deployment for deployment in running}
-    return old.keys() != {d.name for d in new} or any(_restarts(old[d.name], d) for d in new)
+    if old.keys() != {d.name for d in new} or _unfinished(running, new):
+        return True
+    return any(_restarts(old[d.name], d) or min_replicas(d) > min_replicas(old[d.name]) for d in new)
 
 
 def is_bound_router(deployment: Deployment) -> bool:
@@ -147,252 +413,58 @@ def is_bound_router(deployment: Deployment) -> bool:
     return planned_name(deployment.name) == ROUTER and isinstance(config, dict) and bool(config.get("is_bound"))
 
 
-def _can_grow(application: BuiltApplication) -> bool:
-    return any(map(autoscaling_config, application.deployments)) and read_autoscaler() is not None
+def has_surge(deployment: Deployment) -> bool:
+    """Return whether a deployment starts new replicas before it stops the old ones."""
+    return bool(deployment_version(deployment).deployment_config.max_surge_percent)
+
+
+def min_replicas(deployment: Deployment) -> int:
+    """Return a deployment's fixed number of replicas, or its minimum if it autoscales."""
+    return _replica_bounds(deployment).minimum
+
+
+def demand_of(deployment: Deployment) -> Demand:
+    """Return what each replica of a deployment reserves."""
+    return Demand.of(deployment.name, deployment.ray_actor_options or {}, max_replicas_per_node(deployment))
+
+
+def without_room(application: BuiltApplication, room: Room) -> dict[str, str]:
+    """Return the models of a new application that do not fit, with the instance type that each needs."""
+    lacking = {}
+    for deployment in application.deployments:
+        demand = demand_of(deployment)
+        if (rest := room.with_new(deployment.name, demand, min_replicas(deployment))) is None:
+            lacking[model_names([deployment.name])] = _node_type(deployment.name, demand)
+        else:
+            room = rest
+    return lacking
+
+
+def _wait_for_room(application: BuiltApplication, cluster: LiveCluster) -> None:
+    """Return when the nodes have room for a new application, or can grow. Raise `Unavailable` if others use them."""
+    deadline_s = cluster.now_s() + ENDED_S
+    while not _can_grow(application, cluster):
+        reading = cluster.read()
+        lacking = without_room(application, Room.of(reading.nodes).with_other_jobs(reading.unexplained()))
+        if not lacking:
+            return
+
+        if cluster.now_s() > deadline_s:
+            where = ", ".join(f"{name} on {node_type}" for name, node_type in lacking.items())
+            problem = f"the plan's nodes are in use by other applications: no capacity for {where}"
+            raise Unavailable(f"{problem}; {_FREE_NODES}")
+        cluster.pause(0.5)
+
+
+def _can_grow(application: BuiltApplication, cluster: LiveCluster) -> bool:
+    return any(map(autoscaling_config, application.deployments)) and cluster.autoscaler() is not None
 
 
 def _left_by_unfinished_update(after: BuiltApplication) -> list[Deployment]:
     """Return the deployments of an application whose old replicas still serve after a failed or interrupted update."""
     submitted = submitted_deployments(after.name)
-    is_resumable = _unfinished(submitted, after.deployments) and is_serving(submitted, replica_counts(after.name))
-    return submitted if is_resumable else []
-
-
-def _model_names(deployments: Iterable[str]) -> str:
-    return ", ".join(sorted({name.partition("@")[0] for name in deployments}))
-
-
-def _wait_for_room(application: BuiltApplication) -> None:
-    """Return when the machines have room for a new application. Raises `Unavailable` where others use them."""
-    deadline_s = time.monotonic() + ENDED_S
-    while lacking := without_room(application, room_on_cluster()):
-        if time.monotonic() > deadline_s:
-            where = ", ".join(f"{name} on {node_type}" for name, node_type in lacking.items())
-            remedy = "check `ray status` and `serve status`, then free these nodes or add more of the same types"
-            raise Unavailable(f"the plan's nodes are in use by other applications: no capacity for {where}; {remedy}")
-        time.sleep(0.5)
-
-
-@dataclass(frozen=True)
-class FreeResources:
-    """The free resources of a machine of the cluster."""
-
-    labels: Mapping[str, str]
-    cpus: float
-    gpus: float
-    is_head: bool = False
-    memory_bytes: float = math.inf
-    gpu_gaps: tuple[float, ...] | None = None
-    """The free share of each GPU, if that is known. A replica cannot combine several."""
-
-    def without(self, deployment: Deployment) -> FreeResources | None:
-        """The rest beside one more replica; None where it does not fit."""
-        options = deployment.ray_actor_options or {}
-        if not is_selected(self.labels, options.get("label_selector", {})):
-            return None
-        if HEAD in (options.get("resources") or {}) and not self.is_head:
-            return None
-        cpus, gpus = self.cpus - (options.get("num_cpus") or 0), self.gpus - (options.get("num_gpus") or 0)
-        memory_bytes = self.memory_bytes - (options.get("memory") or 0)
-        if min(cpus, gpus, memory_bytes) < -_ROUNDING:
-            return None
-
-        rest = replace(self, cpus=cpus, gpus=gpus, memory_bytes=memory_bytes)
-        share = options.get("num_gpus") or 0
-        if self.gpu_gaps is None or not share:
-            return rest
-
-        # Like Ray, take the smallest gap that is large enough.
-        gaps = sorted(self.gpu_gaps)
-        for number, gap in enumerate(gaps):
-            if gap >= share - _ROUNDING:
-                gaps[number] -= share
-                return replace(rest, gpu_gaps=tuple(gaps))
-        return None
-
-
-def room_on_cluster(application: str | None = None) -> list[FreeResources]:
-    """Return the free resources of each machine, with the gaps that an application's replicas leave on its GPUs."""
-    free = available_resources_per_node()
-    nodes = living(ray.nodes())
-    has_gpu_server = any(node.gpus > 1 for node in nodes)
-    reservations = _gpu_reservations(application) if application and has_gpu_server else None
-
-    room = []
-    for node in nodes:
-        resources = free.get(node.id, {})
-        cpus, gpus, memory_bytes = (resources.get(name, 0.0) for name in ("CPU", "GPU", "memory"))
-        gaps = tuple(gpu.free for gpu in gpus_of(node, gpus, reservations)) if reservations else None
-        room.append(FreeResources(node.labels, cpus, gpus, node.is_head, memory_bytes, gaps))
-    return room
-
-
-def _gpu_reservations(application: str) -> Reservations | None:
-    """Return the GPU of each running replica of a model, or None if one does not answer."""
-    models = {
-        deployment.name
-        for deployment in submitted_deployments(application)
-        if "@" in deployment.name and (deployment.ray_actor_options or {}).get("num_gpus")
-    }
-    ids = [
-        (name, replica) for name, ids in running_replica_ids(application).items() if name in models for replica in ids
-    ]
-
-    # The caller's thread may have an event loop, as in a notebook.
-    with ThreadPoolExecutor(1) as thread:
-        return thread.submit(asyncio.run, read_reservations(ids, Replicas(application).ask)).result()
-
-
-@dataclass(frozen=True)
-class Changeover:
-    """The steps to a new version of an application."""
-
-    before: BuiltApplication | None
-    """The version that runs; None where none does, or not all of it, or nothing of it can go on."""
-    after: BuiltApplication
-    beside: frozenset[str] = frozenset()
-    """Deployments whose new replicas start beside the old, and those that are new."""
-    in_place: tuple[str, ...] = ()
-    """Deployments whose old replicas end first."""
-    is_router_crowded: bool = False
-    """True where the new router starts beside the old one on a machine that has room for one."""
-    replicas: Mapping[str, int] = field(default_factory=dict)
-    """The running replicas before the update, by deployment."""
-    initial_replicas: Mapping[str, int] = field(default_factory=dict)
-    """The replicas with which new autoscaling deployments start, to take over the current load."""
-    on_new_nodes: frozenset[str] = frozenset()
-    """Those of `beside` that need an additional node, or else the place of a running replica."""
-
-    @property
-    def _first(self) -> str:
-        """The deployment that clients ask: the router, or a gateway."""
-        return str(self.after.ingress_deployment_name)
-
-    def notes(self, loading_s: Mapping[str, float] = MappingProxyType({})) -> Iterator[str]:
-        """Lines for users before it begins: the models that restart, those that are away meanwhile, and the remedy."""
-        if self.before is None:
-            return
-        if beside := {name for name in self.beside - self.on_new_nodes if planned_name(name) != KEEPER}:
-            yield f"starting next to the running replicas, without downtime: {_model_names(beside)}"
-        if self.on_new_nodes:
-            yield f"requesting additional nodes while the running replicas answer: {_model_names(self.on_new_nodes)}"
-        new = {d.name: d for d in self.after.deployments}
-        single = [name.partition("@")[0] for name in self.in_place if _replicas(new[name], self.replicas) == 1]
-        if models := [name for name in single if name != self._first]:
-            away = [f"{name} (for about {loading_s[name]:.0f} s)" if name in loading_s else name for name in models]
-            yield (
-                "restarting one at a time, because their nodes have no capacity for a second replica: "
-                f"{', '.join(away)}. The other models keep answering. "
-                "Two replicas per model would avoid this downtime"
-            )
-        if self._first in single:
-            yield (
-                f"restarting the {self._first}, whose settings or release changed: for a few seconds, "
-                "all queries are rejected with 503 and Retry-After"
-            )
-
-    def steps(self) -> Iterator[BuiltApplication]:
-        """The states that Serve has to bring about, each before the next."""
-        new, first = {d.name: d for d in self.after.deployments}, self._first
-        new |= {name: starting_at(new[name], count) for name, count in self.initial_replicas.items()}
-        surge = dict.fromkeys(self.beside, BESIDE) | dict.fromkeys(self.on_new_nodes, NODE_SURGE_PERCENT)
-        beside = {name: new[name].options(max_surge_percent=percent) for name, percent in surge.items()}
-        now = dict(new) if self.before is None else {d.name: d for d in self.before.deployments}
-        if self.before is not None:
-            now |= {name: d for name, d in (new | beside).items() if name != first and name not in self.in_place}
-            if self.beside - {first}:
-                yield self._with(now)
-            for name in self.in_place:
-                if name != first:
-                    now[name] = new[name]
-                    yield self._with(now)
-        if self.before is None or first in self.in_place:
-            # without a router Serve's proxy would keep all requests until they time out
-            now[first] = new[first] if is_bound_router(new[first]) else new[first].options(max_queued_requests=1)
-            yield self._with(now)
-        if self.is_router_crowded:
-            now[first] = _without_claim(beside[first])
-            yield self._with(now)
-        if now.keys() != new.keys() or first in self.beside:
-            now[first] = beside.get(first, new[first])
-            yield self._with(now)  # the router must leave what ends
-        yield self.after
-
-    def _with(self, deployments: Mapping[str, Deployment]) -> BuiltApplication:
-        return replace(self.after, deployments=[*deployments.values()])
-
-
-def changeover(
-    before: BuiltApplication | None,
-    after: BuiltApplication,
-    room: Sequence[FreeResources],
-    replicas: Mapping[str, int] = MappingProxyType({}),
-    *,
-    can_grow: bool = False,
-    without_node: Collection[str] = (),
-) -> Changeover:
-    """Return the steps from one version of an application to the next.
-
-    Args:
-        before: The running version, if any.
-        after: The new version.
-        room: The free resources while `before` runs.
-        replicas: The running replicas of `before`, by deployment.
-        can_grow: Whether Ray's autoscaler adds nodes for pending replicas.
-        without_node: The deployments for which it has not added one.
-    """
-    if before is None:
-        return Changeover(None, after)
-
-    running = {d.name: d for d in before.deployments}
-    initial = sized_for_current_load(before.deployments, after.deployments, replicas)
-    left = list(room)
-    beside: set[str] = set()
-    on_new_nodes: set[str] = set()
-    in_place: list[str] = []
-    is_crowded = False
-
-    for deployment in after.deployments:
-        old = running.get(deployment.name)
-        if old is not None and not _restarts(old, deployment):
-            continue
-        if old is not None and replicas.get(deployment.name) == 0 == min_replicas(deployment):
-            continue  # there is no replica to replace
-        rest = _placed(deployment, 1 if old is not None else _replicas(deployment, initial), left)
-        if old is not None and max_replicas_per_node(deployment):
-            rest = None  # every node of its type may already have one
-
-        if rest is not None and (old is None or deployment.name != GATEWAY):
-            left = rest
-            beside.add(deployment.name)
-        elif old is not None and planned_name(deployment.name) == ROUTER and min_replicas(deployment) == 1:
-            beside.add(deployment.name)
-            is_crowded = True
-        elif old is None and can_grow and not _takes_over_nodes(deployment, before, after):
-            beside.add(deployment.name)
-        elif can_grow and deployment.name not in without_node and _is_model_on_any_node(deployment):
-            beside.add(deployment.name)
-            on_new_nodes.add(deployment.name)
-        elif old is None:  # it needs the place of one that ends
-            return Changeover(None, after, initial_replicas=initial)
-        else:
-            in_place.append(deployment.name)
-
-    # The version that an unfinished update left may be broken, so no step can complete before it is replaced.
-    ingress = after.ingress_deployment_name
-    in_first_step = beside - {ingress} or set(in_place[:1]) or {ingress}
-    if _unfinished(before.deployments, after.deployments) & ({*beside, *in_place} - in_first_step):
-        return Changeover(None, after, initial_replicas=initial)
-
-    return Changeover(
-        before, after, frozenset(beside), tuple(in_place), is_crowded, replicas, initial, frozenset(on_new_nodes)
-    )
-
-
-def _is_model_on_any_node(deployment: Deployment) -> bool:
-    """Return whether a deployment is a model that is not bound to the head node."""
-    resources = (deployment.ray_actor_options or {}).get("resources") or {}
-    return "@" in deployment.name and HEAD not in resources
+    has_begun = any(has_surge(d) and planned_name(d.name) != KEEPER for d in submitted)
+    return submitted if has_begun and replica_counts(after.name).get(after.ingress_deployment_name) else []
 
 
 def _unfinished(running: Sequence[Deployment], new: Sequence[Deployment]) -> set[str]:
@@ -400,62 +472,29 @@ def _unfinished(running: Sequence[Deployment], new: Sequence[Deployment]) -> set
     return {d.name for d in running if has_surge(d)} & {d.name for d in new if not has_surge(d)}
 
 
-def has_surge(deployment: Deployment) -> bool:
-    """Return whether a deployment starts new replicas before it stops the old ones."""
-    return bool(deployment_version(deployment).deployment_config.max_surge_percent)
-
-
-def _takes_over_nodes(deployment: Deployment, before: BuiltApplication, after: BuiltApplication) -> bool:
-    """Return whether a new deployment has the instance type of one that ends, whose node group may be at its limit."""
-    ending = {d.name for d in before.deployments} - {d.name for d in after.deployments}
-    return any(name.partition("@")[2] == deployment.name.partition("@")[2] for name in ending)
-
-
-def without_room(application: BuiltApplication, room: Sequence[FreeResources]) -> dict[str, str]:
-    """The deployments for which the machines have no room -> the type of machine that they need."""
-    left, lacking = list(room), dict[str, str]()
-    for deployment in application.deployments:
-        rest = _placed(deployment, min_replicas(deployment), left)
-        if rest is None:
-            name, _, node_type = deployment.name.partition("@")
-            selector = (deployment.ray_actor_options or {}).get("label_selector", {})
-            lacking[name] = selector.get(NODE_TYPE_LABEL, node_type or "any node")
-        left = left if rest is None else rest
-    return lacking
-
-
 def _restarts(old: Deployment, new: Deployment) -> bool:
-    """Return whether Ray Serve may have to replace replicas."""
-    if max_replicas_per_node(old) != max_replicas_per_node(new) or _unfinished([old], [new]):
+    """Return whether Ray Serve has to replace replicas."""
+    if max_replicas_per_node(old) != max_replicas_per_node(new):
         return True
     return bool(deployment_version(old).requires_actor_restart(deployment_version(new)))
 
 
-def _without_claim(deployment: Deployment) -> Deployment:
-    options = {**(deployment.ray_actor_options or {}), "num_cpus": 0, "num_gpus": 0}
-    return deployment.options(ray_actor_options=options, max_replicas_per_node=None)
+def _rejecting(router: Deployment) -> Deployment:
+    """Return a router whose queries Serve's proxy rejects while no replica runs, instead of letting them time out."""
+    return router if is_bound_router(router) else router.options(max_queued_requests=1)
 
 
-def _replicas(deployment: Deployment, counts: Mapping[str, int]) -> int:
-    """Return a deployment's fixed number of replicas, or its entry in `counts` if it autoscales."""
-    minimum = min_replicas(deployment)
-    return minimum if autoscaling_config(deployment) is None else max(minimum, counts.get(deployment.name, 0))
+def _without_claim(router: Deployment) -> Deployment:
+    """Return a router that starts beside the old one on a full node. A third one takes over with the reservation."""
+    options = {**(router.ray_actor_options or {}), "num_cpus": 0, "num_gpus": 0}
+    return router.options(ray_actor_options=options, max_replicas_per_node=None, max_surge_percent=BESIDE)
 
 
-def min_replicas(deployment: Deployment) -> int:
-    """Return a deployment's fixed number of replicas, or its minimum if it autoscales."""
-    scaling = autoscaling_config(deployment)
-    return int(deployment.num_replicas or 1) if scaling is None else int(scaling.min_replicas)
+def _replica_bounds(deployment: Deployment) -> Bounds:
+    if (scaling := autoscaling_config(deployment)) is not None:
+        return Bounds(scaling.min_replicas, scaling.max_replicas)
+    return Bounds(deployment.num_replicas, deployment.num_replicas)
 
 
-def _placed(deployment: Deployment, count: int, room: Iterable[FreeResources]) -> list[FreeResources] | None:
-    """The resources left free by so many more replicas; None where they do not fit."""
-    left = list(room)
-    for _ in range(count):
-        for number, machine in enumerate(left):
-            if (rest := machine.without(deployment)) is not None:
-                left[number] = rest
-                break
-        else:
-            return None
-    return left
+def _node_type(deployment: str, demand: Demand) -> str:
+    return demand.selector.get(NODE_TYPE_LABEL, deployment.partition("@")[2] or "any node")

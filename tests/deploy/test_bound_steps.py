@@ -7,7 +7,8 @@ from dataclasses import replace
 import pytest
 from ray import serve
 
-from coe.cluster.nodes import AnyNode
+from benchmarks.service.updates.model import RayModel
+from coe.cluster.nodes import AnyNode, Node
 from coe.deploy import bound_updates, rolling_update
 from coe.deploy.blueprint import Blueprint
 from coe.errors import Unavailable
@@ -33,21 +34,21 @@ def version(*changed):
 
 
 class Cluster:
-    """Runs the first version without any room, and records the deployments that each step changes."""
+    """Runs the first version with room for one more voter, and records the deployments that each step changes."""
 
     def __init__(self, monkeypatch):
+        self.ray = RayModel([Node("only", "", {}, {"CPU": 1, "GPU": 3})]).start(version())
         self.running = version().deployments
         self.statuses = {deployment.name: "HEALTHY" for deployment in self.running}
         self.steps = []
         self.notes = []
 
         monkeypatch.setattr(bound_updates.applications, "submitted_deployments", lambda _: self.running)
-        monkeypatch.setattr(bound_updates.service, "wait_until_ready", lambda *_, **__: None)
+        monkeypatch.setattr(bound_updates.service, "wait_until_ready", lambda *_, **__: self.ray.wait())
         monkeypatch.setattr(bound_updates, "deployment_statuses", lambda _: self.statuses)
         monkeypatch.setattr(bound_updates, "submit_beside", self.submit)
-        monkeypatch.setattr(rolling_update, "room_on_cluster", lambda _: [])
-        for module in (bound_updates, rolling_update):
-            monkeypatch.setattr(module, "replica_counts", lambda _: dict.fromkeys(self.statuses, 1))
+        monkeypatch.setattr(rolling_update, "LiveCluster", lambda *_: self.ray)
+        monkeypatch.setattr(bound_updates, "replica_counts", lambda _: dict.fromkeys(self.statuses, 1))
 
     def submit(self, application, deployments, kept):
         assert (application, kept) == ("mine", ["Api"])
@@ -56,6 +57,9 @@ class Cluster:
         before = {deployment.name: deployment._version for deployment in self.running}
         self.steps.append({d.name for d in deployments if d._version != before[d.name]})
         self.running = deployments
+
+        previous = self.ray.steps[-1]
+        self.ray.submit(replace(previous, deployments=[*deployments, previous.deployments[-1]]))
 
     def run(self, application):
         bound_updates._prepare_run(application, self.notes.append)

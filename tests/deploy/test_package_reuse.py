@@ -10,7 +10,7 @@ from coe.deploy.build import serve_config
 from coe.deploy.image import PROJECT_URI
 from coe.deploy.package import MARKER, add_files
 from coe.deploy.package_reuse import content_digests, package_digests, reuse_packages
-from coe.deploy.rolling_update import changeover
+from coe.deploy.rolling_update import replaces_replicas
 from coe.members.checks.self_check import sample_file
 from tests.fleet_case import aws_plan
 
@@ -32,9 +32,9 @@ def application(code, digests, running=None, default_env=None):
 
 
 def restarted(before, after):
-    """Return the models and routers that restart, on full nodes of a cluster that can grow."""
-    change = changeover(before, after, [], can_grow=True)
-    return {*change.beside, *change.in_place} - {"packages"}
+    """Return the models and routers that restart."""
+    old = {d.name: d for d in before.deployments}
+    return {d.name for d in after.deployments if d.name != "packages" and replaces_replicas([old[d.name]], [d])}
 
 
 @pytest.mark.parametrize(("first", "second"), list(product(PACKAGING, repeat=2)))

@@ -2,23 +2,32 @@
 
 from __future__ import annotations
 
+import math
+from dataclasses import replace
+from itertools import pairwise
 from pathlib import Path
 from typing import Any
 
 import pytest
 import yaml
-from ray.serve import Deployment
 from ray.serve._private.build_app import BuiltApplication
 
 import coe
+from benchmarks.service.updates.model import UNITS, RayModel, UpdateHangs
+from benchmarks.service.updates.outcomes import simulate
+from benchmarks.service.updates.pairs import drawn_pair
 from coe.cluster import versions
+from coe.cluster.autoscaler import AutoscalerState
 from coe.cluster.labels import NODE_TYPE_LABEL
-from coe.deploy import rolling_update
+from coe.cluster.nodes import HEAD, Node
+from coe.deploy import step_watch
 from coe.deploy.applications import built
 from coe.deploy.build import serve_config
 from coe.deploy.manifests.kuberay import ray_service
 from coe.deploy.node_groups import ClusterSetup
-from coe.deploy.rolling_update import Changeover, FreeResources, changeover, without_room
+from coe.deploy.rolling_update import has_surge, replaces_replicas, without_room
+from coe.deploy.room import Room
+from coe.errors import Unavailable
 from coe.gateway.config import GatewayConfig, serve_entry
 from coe.project.gateway.config import gateway_config
 from coe.serving.scaling_policy import ROUTER
@@ -29,9 +38,8 @@ from tests.project.gateway_case import project
 
 PLAN = aws_plan()
 NAMES = [p.deployment for p in PLAN.placements]
-FULL = [FreeResources({NODE_TYPE_LABEL: p.node_type}, cpus=64.0, gpus=0.0) for p in PLAN.placements]
-"""Machines whose accelerators are all in use."""
-EMPTY = [FreeResources({NODE_TYPE_LABEL: p.node_type}, cpus=64.0, gpus=4.0) for p in PLAN.placements]
+VOTER, LARGE = NAMES[0], NAMES[-1]
+SMALL, OTHER = "small@g5.xlarge", "other@g5.xlarge"
 
 
 def version(plan: Plan = PLAN, changed: tuple[str, ...] = (), **settings: Any) -> BuiltApplication:
@@ -42,30 +50,6 @@ def version(plan: Plan = PLAN, changed: tuple[str, ...] = (), **settings: Any) -
     return built(config)
 
 
-def restarted(change: Changeover) -> list[set[str]]:
-    """The deployments that each step starts anew; one that is removed has a minus."""
-    assert change.before is not None
-    running, found = {d.name: _identity(d) for d in change.before.deployments}, []
-    for step in change.steps():
-        now = {d.name: _identity(d) for d in step.deployments}
-        anew = {name for name, version in now.items() if running.get(name) != version}
-        found.append(anew | {f"-{name}" for name in running.keys() - now.keys()})
-        running = now
-    assert running == {d.name: _identity(d) for d in change.after.deployments}
-    return found
-
-
-def _identity(deployment: Deployment) -> tuple[str, float]:
-    """What Serve restarts a deployment for."""
-    return deployment._version, deployment.ray_actor_options["num_cpus"]
-
-
-def plans_of_the_router(change: Changeover) -> list[str]:
-    """The plan that the router serves after each step."""
-    routers = [next(d for d in step.deployments if d.name == ROUTER) for step in change.steps()]
-    return [Plan.model_validate(router.user_config["plan"]).fingerprint() for router in routers]
-
-
 def busier() -> Plan:
     """Another load, with other batches."""
     placements = tuple(p.model_copy(update={"batch_size": p.batch_size + 1}) for p in PLAN.placements)
@@ -73,125 +57,256 @@ def busier() -> Plan:
     return PLAN.model_copy(update={"placements": placements, "workload": workload})
 
 
-@pytest.mark.slow
-def test_another_load_restarts_nothing() -> None:
-    change = changeover(version(), version(busier()), FULL)
-    assert restarted(change) == [set()]
-    assert plans_of_the_router(change) == [busier().fingerprint()]
-    assert not [*change.notes()]
+def with_large_on(node_type, replicas):
+    """Return the plan with its large model on an instance type, and the name of that deployment."""
+    large = PLAN.placements[-1].model_copy(update={"node_type": node_type, "replicas": replicas})
+    return PLAN.model_copy(update={"placements": (*PLAN.placements[:-1], large)}), large.deployment
 
 
-def test_without_room_models_restart_one_after_the_other_and_the_router_not_at_all() -> None:
-    change = changeover(version(), version(busier(), changed=tuple(NAMES)), FULL)
-    largest_first = sorted(PLAN.placements, key=lambda p: -p.share)
-    assert restarted(change) == [{p.deployment} for p in largest_first] + [set()]
-    assert plans_of_the_router(change) == [PLAN.fingerprint()] * len(NAMES) + [busier().fingerprint()]
-    (note,) = change.notes({PLAN.placements[0].member: 12.3})
-    assert f"no capacity for a second replica: {PLAN.placements[0].member} (for about 12 s), " in note
-
-
-def test_where_a_machine_has_room_the_new_replica_starts_beside_the_old() -> None:
-    change = changeover(version(), version(changed=(NAMES[0],)), EMPTY)
-    assert restarted(change) == [{NAMES[0]}, set()]
-    (first, _) = change.steps()
-    assert all(d._deployment_config.max_surge_percent == 100 for d in first.deployments if d.name in change.beside)
-    assert "without downtime" in next(change.notes())
-
-
-def test_the_only_router_is_followed_by_one_that_starts_beside_it_without_a_claim_on_the_full_machine() -> None:
-    change = changeover(version(), version(changed=(NAMES[0],), access=Access(access_log=True)), FULL)
-    assert restarted(change) == [{NAMES[0]}, {ROUTER}, {ROUTER}, set()]
-    routers = [next(d for d in step.deployments if d.name == ROUTER) for step in change.steps()]
-    assert [router.ray_actor_options["num_cpus"] > 0 for router in routers] == [True, False, True, True]
-    assert [router._deployment_config.max_surge_percent for router in routers] == [0, 100, 100, 0]
-    assert "without downtime: router" in next(change.notes())
-
-
-def test_one_of_two_routers_with_other_settings_answers_while_the_other_restarts() -> None:
-    pair = PLAN.model_copy(update={"router": PLAN.router.model_copy(update={"replicas": 2})})
-    change = changeover(version(pair), version(pair, changed=(NAMES[0],), access=Access(access_log=True)), FULL)
-    assert restarted(change) == [{NAMES[0]}, {ROUTER}, set()]
-    queues = [next(d for d in step.deployments if d.name == ROUTER).max_queued_requests for step in change.steps()]
-    assert queues == [-1, 1, -1], "while none runs, queries are refused at once"
-    assert not any("503" in note for note in change.notes())
-
-
-@pytest.mark.slow
-def test_a_model_that_leaves_goes_on_until_the_router_has_left_it() -> None:
-    """The plan with a model less is the one before."""
-    smaller = PLAN.model_copy(update={"placements": PLAN.placements[1:]})
-    assert restarted(changeover(version(), version(smaller), FULL)) == [set(), {f"-{NAMES[0]}"}]
-    assert restarted(changeover(version(smaller), version(), EMPTY)) == [{NAMES[0]}, set()]
-
-
-def test_on_a_cluster_that_can_grow_a_new_model_starts_on_new_nodes_before_the_router_changes() -> None:
-    smaller = PLAN.model_copy(update={"placements": PLAN.placements[1:]})
-    assert restarted(changeover(version(smaller), version(), FULL, can_grow=True)) == [{NAMES[0]}, set()]
-
-
-def test_a_new_model_takes_the_nodes_of_the_one_that_it_replaces_only_if_it_gets_no_others() -> None:
-    before, after = (PLAN.model_copy(update={"placements": PLAN.placements[i::2]}) for i in (0, 1))
-    before, after = version(before), version(after)
-    assert changeover(before, after, FULL, can_grow=True).on_new_nodes == {NAMES[1]}
-    assert changeover(before, after, FULL, can_grow=True, without_node=[NAMES[1]]).before is None
-
-
-def test_a_new_model_that_needs_the_place_of_another_comes_with_its_end() -> None:
-    smaller = PLAN.model_copy(update={"placements": PLAN.placements[1:]})
-    change = changeover(version(smaller), version(), FULL)
-    assert change.before is None
-    assert {len(step.deployments) for step in change.steps()} == {1 + len(NAMES)}, "at once"
-    first, *_ = change.steps()
-    surges = {d._deployment_config.max_surge_percent for d in first.deployments}
-    assert surges == {0}, "else what is new would wait for the place of what runs, and that for the new"
-
-
-@pytest.mark.parametrize("gpus", [0.49, 0.5])
-def test_room_is_counted_for_all_that_start_at_once(gpus: float) -> None:
-    """Two replicas of a quarter of an accelerator each need half of one."""
-    quarter = PLAN.model_copy(
-        update={"placements": tuple(p.model_copy(update={"share": 0.25}) for p in PLAN.placements[:2])}
+def on_a10g(changed=(), scaling=None, **replicas_and_shares):
+    """Return an application whose models all run on the large model's instance type."""
+    placements = tuple(
+        PLAN.placements[-1].model_copy(update={"member": name, "replicas": replicas, "share": share})
+        for name, (replicas, share) in replicas_and_shares.items()
     )
-    node_types = {p.node_type for p in quarter.placements}
-    room = [
-        FreeResources({NODE_TYPE_LABEL: name}, cpus=64.0, gpus=gpus if len(node_types) == 1 else gpus / 2)
-        for name in node_types
+    return version(PLAN.model_copy(update={"placements": placements}), changed, scaling=scaling)
+
+
+def nodes(t4=1, a10g=2, routers=1, gpus=1):
+    """Return a cluster. By default it has the nodes of `PLAN`, with room for one more voter."""
+    counts = {"m7i.xlarge": routers, "g4dn.xlarge": t4, "g5.xlarge": a10g}
+    return [
+        Node(
+            f"{name}-{n}",
+            "",
+            {NODE_TYPE_LABEL: name},
+            {"CPU": 4} | ({HEAD: 1} if name == "m7i.xlarge" else {"GPU": gpus}),
+        )
+        for name, count in counts.items()
+        for n in range(count)
     ]
-    change = changeover(version(quarter), version(quarter, changed=tuple(NAMES)), room)
-    assert (len(change.beside), len(change.in_place)) == ((2, 0) if gpus == 0.5 else (1, 1))
 
 
-@pytest.mark.parametrize(("gaps", "has_room"), [((0.375, 0.375), False), ((0.125, 0.625), True)])
-def test_a_new_replica_starts_beside_the_old_one_only_if_one_gpu_has_room(gaps, has_room):
-    large = PLAN.placements[-1].model_copy(update={"share": 0.625})
-    plan = PLAN.model_copy(update={"placements": (*PLAN.placements[:-1], large)})
-    server = FreeResources({NODE_TYPE_LABEL: large.node_type}, cpus=64.0, gpus=sum(gaps), gpu_gaps=gaps)
-
-    change = changeover(version(plan), version(plan, changed=(large.deployment,)), [server])
-
-    assert (large.deployment in change.beside) == has_room
-    assert (large.deployment in change.in_place) != has_room
+def running(application, **counts):
+    return RayModel(nodes(**counts)).start(application)
 
 
-def test_packages_in_ray_are_in_use_even_where_the_only_replica_that_needs_one_dies() -> None:
-    config = serve_config(PLAN, ledger_dir=None, code={ROUTER: "gcs://router.zip", NAMES[0]: "gcs://model.zip"})
-    (keeper,) = (d for d in built(config).deployments if d.name == "packages")
-    assert keeper.ray_actor_options["runtime_env"]["py_modules"] == ["gcs://model.zip", "gcs://router.zip"]
+def restarted(ray, after):
+    """Update, and return the deployments that each step starts again; one that is removed has a minus."""
+    applications = [ray.steps[-1], *ray.update(after).steps]
+    assert applications[-1] is after
+
+    versions = [{d.name: (d._version, d.ray_actor_options) for d in step.deployments} for step in applications]
+    return [
+        {name for name in new if old.get(name) != new[name]} | {f"-{name}" for name in old.keys() - new.keys()}
+        for old, new in pairwise(versions)
+    ]
+
+
+def in_each_step(ray, name):
+    return [d for step in ray.steps for d in step.deployments if d.name == name]
+
+
+def has_new_plan(ray):
+    routers = in_each_step(ray, ROUTER)
+    return [router.user_config == routers[-1].user_config for router in routers]
+
+
+def stops(ray):
+    return [note for note in ray.notes if "stopping" in note]
+
+
+# --- Models ---
+
+
+def test_another_load_restarts_nothing():
+    ray = running(version())
+
+    assert restarted(ray, version(busier())) == [set()]
+    assert ray.notes == []
+
+
+def test_without_room_models_restart_one_after_the_other_and_the_router_not_at_all():
+    ray = running(version())
+    ray.used["g4dn.xlarge-0"].update({"GPU": UNITS // 4, 0: UNITS // 4})  # another job
+    ray.loading_s = {"middle": 12.3}
+
+    assert restarted(ray, version(busier(), changed=NAMES)) == [{LARGE}, *({name} for name in NAMES[:3]), set()]
+    assert has_new_plan(ray) == [False] * 4 + [True]
+    assert ray.fewest[LARGE] == 1
+    assert "middle is unavailable for about 12 s" in stops(ray)[2]
+    assert ray.now_s() < step_watch.SETUP_S
+
+
+@pytest.mark.parametrize(("t4", "sizes"), [(1, [1, 1, 1, 0]), (2, [3, 0])])
+def test_models_start_together_if_they_have_room_and_else_take_turns_in_it(t4, sizes):
+    ray = running(version(), t4=t4)
+
+    assert list(map(len, restarted(ray, version(changed=NAMES[:3])))) == sizes
+    assert all(ray.fewest.values())
+    assert "without downtime" in ray.notes[0]
+
+
+@pytest.mark.parametrize(("surge_percent", "share", "gpus"), [(100, 0.875, 3), (0, 0.5, 2)])
+@pytest.mark.parametrize("at_once", [False, True])
+def test_an_update_that_hangs_in_ray_serve_is_completed(surge_percent, share, gpus, at_once):
+    ray = running(on_a10g(large=(2, 0.75)), a10g=gpus)
+    after = on_a10g(large=(3, share))
+    ray.submit(replace(after, deployments=[d.options(max_surge_percent=surge_percent) for d in after.deployments]))
+    with pytest.raises(UpdateHangs):
+        ray.wait()
+
+    assert ray.update(after, at_once=at_once).fewest[LARGE] == gpus - 1
+
+
+@pytest.mark.parametrize(("gpus", "n_stops"), [(3, 2), (4, 0)])
+def test_a_model_that_grows_and_changes_keeps_its_former_number_of_replicas(gpus, n_stops):
+    ray = running(on_a10g(large=(2, 0.75)), a10g=gpus).update(on_a10g(large=(3, 0.875)))
+
+    assert ray.fewest[LARGE] == 2
+    assert ["needs 0.875 GPU" in note for note in stops(ray)] == [True] * n_stops
+    assert ("without downtime" in ray.notes[0]) == (not n_stops)
+
+
+def test_a_changed_model_borrows_the_node_that_another_will_grow_into():
+    ray = running(on_a10g(large=(1, 1), small=(1, 0.75)), a10g=3)
+
+    assert stops(ray.update(on_a10g([SMALL], large=(2, 1), small=(1, 0.75)))) == []
+
+
+@pytest.mark.parametrize(("small_share", "has_room"), [(0.625, False), (0.25, True)])
+def test_a_new_replica_starts_beside_the_old_one_only_if_one_gpu_has_room(small_share, has_room):
+    models = {"large": (1, 0.625), "small": (1, small_share)}
+    ray = running(on_a10g(**models), a10g=1, gpus=2).update(on_a10g([LARGE], **models))
+
+    assert ray.fewest == {ROUTER: 1, SMALL: 1, LARGE: has_room}
+
+
+@pytest.mark.parametrize("small", [{}, {"small": (1, 1)}], ids=["removed", "shrunk"])
+def test_replicas_that_leave_go_on_until_the_router_has_left_them(small):
+    ray = running(on_a10g(large=(1, 1), small=(2, 1)), a10g=3).update(on_a10g(large=(1, 1), **small))
+
+    assert has_new_plan(ray) == [True, True]
+    assert in_each_step(ray, SMALL)[0].num_replicas == 2
+
+
+def test_a_new_model_takes_the_place_of_a_removed_one_replica_by_replica():
+    ray = running(on_a10g(large=(1, 1), small=(4, 1)), a10g=5)
+    unchanged = ray.serving(LARGE), ray.serving(ROUTER)
+    ray.update(on_a10g(large=(1, 1), other=(4, 1)))
+
+    assert (ray.fewest[SMALL], ray.fewest[OTHER]) == (2, 2), "the router switches halfway"
+    assert (ray.serving(LARGE), ray.serving(ROUTER)) == unchanged
+
+
+@pytest.mark.parametrize("has_packing", [True, False])
+def test_scattered_replicas_of_an_unchanged_model_stop_only_if_the_router_does_not_move_them(has_packing, monkeypatch):
+    if not has_packing:
+        monkeypatch.setattr(RayModel, "_repack", lambda _: None)
+    ray = running(on_a10g(large=(2, 0.75), small=(2, 0.25))).update(on_a10g(large=(1, 1), small=(2, 0.25)))
+
+    assert ray.fewest[SMALL] == 1 + has_packing
+
+
+def test_a_slow_download_stops_no_replica():
+    ray = running(version(), a10g=3)
+    ray.pause(step_watch.SETUP_S)
+    ray.setup_s = 0.9 * step_watch.SETUP_S
+
+    assert stops(ray.update(version(changed=[LARGE]))) == []
+
+
+def test_old_replicas_stop_if_another_job_takes_the_room_during_the_update():
+    class Contested(RayModel):
+        def submit(self, application):
+            if len(self.nodes) > len(nodes()):
+                self.used["g5.xlarge-2"]["GPU"] = UNITS
+            super().submit(application)
+
+    ray = Contested(nodes()).start(version())
+    ray.nodes = nodes(a10g=3)
+
+    assert ray.update(version(changed=[LARGE])).fewest[LARGE] == 1
+
+
+def test_no_other_model_stops_for_a_plan_that_lacks_nodes():
+    ray = running(on_a10g(large=(1, 1), small=(1, 0.5)))
+    with pytest.raises(UpdateHangs):
+        ray.update(on_a10g(large=(2, 1), small=(1, 0.5)))
+
+    assert all(ray.fewest.values())
+    assert "no room on g5.xlarge for a new replica of large" in ray.notes[-1]
+
+
+@pytest.mark.parametrize("name", [LARGE, ROUTER])
+def test_a_broken_version_costs_one_replica_at_most_and_does_not_block_the_next_update(name):
+    ray = running(version())
+    broken = version(changed=[name])
+    ray.broken = {d._version for d in broken.deployments if d.name == name}
+    with pytest.raises(Unavailable):
+        ray.update(broken)
+
+    assert all(ray.fewest.values())
+    assert all(ray.update(version(changed=[VOTER])).fewest.values())
+
+
+def test_a_config_file_that_only_adds_replicas_takes_the_steps_too():
+    one, two = (on_a10g(large=(count, 1)).deployments for count in (1, 2))
+
+    assert replaces_replicas(one, two)
+    assert not replaces_replicas(two, two)
 
 
 @pytest.mark.slow
-def test_other_code_of_the_same_version_restarts_the_router_and_the_models(monkeypatch: pytest.MonkeyPatch) -> None:
-    before = version()
+@pytest.mark.parametrize("seed", [*range(8), *(pytest.param(seed, marks=pytest.mark.long) for seed in range(8, 200))])
+def test_a_drawn_update_ends_on_exactly_the_planned_nodes(seed):
+    outcome = simulate(drawn_pair(seed), seed)
+
+    assert not outcome.hangs
+    assert ROUTER not in outcome.unavailable
+    assert not outcome.unavailable & outcome.disturbed
+
+
+# --- Routers and gateways ---
+
+
+def test_the_only_router_is_followed_by_one_that_starts_beside_it_without_a_claim_on_the_full_machine():
+    ray = running(version())
+    after = version(changed=[VOTER], access=Access(access_log=True))
+    assert restarted(ray, after) == [{VOTER}, {ROUTER}, {ROUTER}, set()]
+
+    routers = in_each_step(ray, ROUTER)
+    assert [router.ray_actor_options["num_cpus"] > 0 for router in routers] == [True, False, True, True]
+    assert list(map(has_surge, routers)) == [False, True, True, False]
+    assert ray.fewest[ROUTER] == 1
+    assert "without downtime: router" in ray.notes[-1]
+
+
+def test_one_of_two_routers_with_other_settings_answers_while_the_other_restarts():
+    pair = PLAN.model_copy(update={"router": PLAN.router.model_copy(update={"replicas": 2})})
+    ray = running(version(pair), routers=2)
+    assert restarted(ray, version(pair, changed=[VOTER], access=Access(access_log=True))) == [{VOTER}, {ROUTER}, set()]
+
+    queues = [router.max_queued_requests for router in in_each_step(ray, ROUTER)]
+    assert queues == [-1, 1, -1], "while none runs, queries are refused at once"
+    assert ray.fewest[ROUTER] == 1
+    assert not any("503" in note for note in ray.notes)
+
+
+def test_a_router_gives_up_the_cpu_that_a_model_grows_into():
+    def on_cpus(replicas):
+        application = on_a10g(large=(replicas, 1))
+        cpus = {LARGE: 1, ROUTER: 4 - replicas}
+        deployments = [d.options(ray_actor_options={"num_cpus": cpus[d.name]}) for d in application.deployments]
+        return replace(application, deployments=deployments)
+
+    assert running(on_cpus(3), t4=0, a10g=0).update(on_cpus(4)).fewest == {LARGE: 3, ROUTER: 1}
+
+
+def test_other_code_of_the_same_version_restarts_the_router_and_the_models(monkeypatch):
+    ray = running(version())
     monkeypatch.setattr(versions, "release_id", lambda: f"{coe.__version__}+000000000000")
-    assert set().union(*restarted(changeover(before, version(), EMPTY))) == {ROUTER, *NAMES}
-
-
-@pytest.mark.slow
-def test_machines_that_others_use_are_named() -> None:
-    head = FreeResources({NODE_TYPE_LABEL: PLAN.router.node_type}, cpus=64.0, gpus=0.0)
-    assert without_room(version(), [head, *EMPTY]) == {}
-    assert without_room(version(), [head, *FULL]) == {p.member: p.node_type for p in PLAN.placements}
-    assert without_room(version(), EMPTY) == {"router": PLAN.router.node_type}
+    assert set().union(*restarted(ray, version())) == {ROUTER, *NAMES}
 
 
 def test_a_gateway_is_never_there_twice(tmp_path: Path) -> None:
@@ -202,74 +317,32 @@ def test_a_gateway_is_never_there_twice(tmp_path: Path) -> None:
         entry = {**serve_entry(config), "runtime_env": {"env_vars": {"COE_RELEASE": release}}}
         return built({"applications": [entry]})
 
+    ray = running(gateway(config))
     other = config.model_copy(update={"routes": {"new": config.routes["gpt-4o"]}})
-    assert restarted(changeover(gateway(config), gateway(other), EMPTY)) == [set()]
-    change = changeover(gateway(config), gateway(config, "2"), EMPTY)
-    assert change.in_place == ("gateway",)
-    assert {d._deployment_config.max_surge_percent for step in change.steps() for d in step.deployments} == {0}
-    assert "restarting the gateway" in next(change.notes())
+    assert restarted(ray, gateway(other)) == [set()]
+    assert restarted(ray, gateway(config, "2")) == [{"gateway"}, set()]
+    assert not any(map(has_surge, in_each_step(ray, "gateway")))
+    assert "restarting the gateway" in ray.notes[0]
 
 
-def with_large_on(node_type, replicas):
-    """Return the plan with its large model on an instance type, and the name of that deployment."""
-    large = PLAN.placements[-1].model_copy(update={"node_type": node_type, "replicas": replicas})
-    return PLAN.model_copy(update={"placements": (*PLAN.placements[:-1], large)}), large.deployment
+# --- First deployments ---
 
 
-def test_a_new_deployment_starts_with_the_replicas_for_the_current_load():
-    old_plan, old_name = with_large_on("g4dn.xlarge", 10)
-    new_plan, new_name = with_large_on("g5.xlarge", 6)
-    before = version(old_plan, scaling=Scaling())
-    after = version(new_plan, scaling=Scaling())
-
-    change = changeover(before, after, EMPTY, dict.fromkeys(NAMES, 1) | {old_name: 4})
-    configs = [autoscaling_config(d) for step in change.steps() for d in step.deployments if d.name == new_name]
-    assert configs[0].initial_replicas == 3
-    assert configs[-1].initial_replicas is None
-    assert configs[0].policy.get_serialized_policy_def()
+def test_packages_in_ray_are_in_use_even_where_the_only_replica_that_needs_one_dies() -> None:
+    config = serve_config(PLAN, ledger_dir=None, code={ROUTER: "gcs://router.zip", NAMES[0]: "gcs://model.zip"})
+    (keeper,) = (d for d in built(config).deployments if d.name == "packages")
+    assert keeper.ray_actor_options["runtime_env"]["py_modules"] == ["gcs://model.zip", "gcs://router.zip"]
 
 
-def test_autoscaled_models_are_updated_according_to_their_running_replicas():
-    scaling = Scaling(min_replicas={PLAN.placements[0].member: 0})
-    before = version(scaling=scaling)
-    after = version(changed=(NAMES[0], NAMES[-1]), scaling=scaling)
+def test_machines_that_others_use_are_named():
+    room = Room.of(nodes())
 
-    change = changeover(before, after, FULL, dict.fromkeys(NAMES, 2) | {NAMES[0]: 0})
-    assert change.in_place == (NAMES[-1],)
-    assert list(change.notes()) == []
+    def lacking(**reserved):
+        return without_room(version(), room.with_other_jobs(dict.fromkeys(room.spaces, reserved)))
 
-
-def surging(step):
-    return {d.name for d in step.deployments if d._deployment_config.max_surge_percent}
-
-
-def test_only_a_model_that_gets_no_additional_node_stops_first(monkeypatch):
-    small, large = NAMES[0], NAMES[-1]
-    before = version(scaling=Scaling())
-    after = version(changed=(small, large), scaling=Scaling())
-    monkeypatch.setattr(rolling_update, "room_on_cluster", lambda _: FULL)
-    monkeypatch.setattr(rolling_update, "replica_counts", lambda _: dict.fromkeys(NAMES, 1))
-    monkeypatch.setattr(rolling_update, "read_autoscaler", object)
-    monkeypatch.setattr(rolling_update, "wait_for_nodes", lambda _, names, __: names & {small})
-
-    steps = []
-    rolling_update.update_in_steps(before.deployments, after, steps.append, lambda: None, print)
-
-    old_versions = {d._version for d in before.deployments}
-    updated = [{d.name for d in step.deployments if d._version not in old_versions} for step in steps]
-    assert updated == [{small, large}, {large}, {small, large}, {small, large}]
-    assert [surging(step) for step in steps] == [{small, large}, {large}, {large}, set()]
-
-
-def test_repeating_an_interrupted_update_keeps_the_old_replica_until_the_new_one_runs():
-    after = version(changed=(NAMES[-1],))
-    interrupted = next(changeover(version(), after, FULL, can_grow=True).steps())
-    assert surging(next(changeover(interrupted, after, FULL, can_grow=True).steps())) == {NAMES[-1]}
-
-
-def test_no_step_waits_for_the_version_that_a_failed_update_left():
-    failed = next(changeover(version(), version(changed=(ROUTER,)), FULL).steps())
-    assert changeover(failed, version(changed=(NAMES[0],)), EMPTY).before is None
+    assert lacking() == {}
+    assert lacking(GPU=1) == {p.member: p.node_type for p in PLAN.placements}
+    assert lacking(CPU=1) == {"router": PLAN.router.node_type}
 
 
 @pytest.mark.parametrize("policy", ["reach", "ongoing"])
@@ -287,3 +360,96 @@ def test_a_new_kuberay_cluster_starts_with_the_planned_replicas(policy, ceiling,
 
     assert (autoscaling_config(large).min_replicas, autoscaling_config(large).initial_replicas) == (1, expected)
     assert (group["minReplicas"], group["replicas"]) == (1, 6)
+
+
+# --- Autoscaling ---
+
+
+class Growing(RayModel):
+    """Gets another A10G at `arrival_s`. Until `refuses_until_s`, the autoscaler refuses some requests for one."""
+
+    def __init__(self, a10g, arrival_s=math.inf, refused=0, refuses_until_s=math.inf):
+        super().__init__(nodes(a10g=a10g))
+        self.grown = nodes(a10g=a10g + 1)
+        self.arrival_s = arrival_s
+        self.refused = refused
+        self.refuses_until_s = refuses_until_s
+
+    def autoscaler(self):
+        refused = self.refused if self.now_s() < self.refuses_until_s else 0
+        return AutoscalerState(({NODE_TYPE_LABEL: frozenset(["g5.xlarge"])},) * refused)
+
+    def pause(self, duration_s):
+        if self.now_s() >= self.arrival_s:
+            self.nodes = self.grown
+        super().pause(duration_s)
+
+
+def scale(ray, name, replicas):
+    ray.targets[name].replicas = replicas
+    ray.wait()
+    return ray
+
+
+@pytest.mark.parametrize(
+    ("replicas", "autoscaler", "gets_node", "waited_s"),
+    [
+        pytest.param(1, {"arrival_s": 700}, True, 700, id="a node starts slowly"),
+        pytest.param(1, {"refused": 1}, False, step_watch.REFUSAL_S, id="the group is full"),
+        pytest.param(1, {"arrival_s": 60, "refused": 1, "refuses_until_s": 14}, True, 60, id="it is full briefly"),
+        pytest.param(6, {"arrival_s": 60, "refused": 1}, True, 60, id="one of two nodes starts"),
+        pytest.param(1, {}, False, step_watch.NODE_TIMEOUT_S, id="the type is sold out"),
+    ],
+)
+def test_an_update_waits_as_long_as_a_node_may_come(replicas, autoscaler, gets_node, waited_s):
+    scaling = Scaling(max_replicas=6)
+    ray = scale(Growing(replicas, **autoscaler).start(on_a10g(scaling=scaling, large=(2, 1))), LARGE, replicas)
+    ray.update(on_a10g([LARGE], scaling, large=(2, 1)))
+
+    assert (ray.fewest[LARGE] == replicas) == gets_node
+    assert ("the cluster added no node for large" in ray.notes) != gets_node
+    assert waited_s < ray.now_s() < waited_s + 60
+    assert in_each_step(ray, LARGE)[0]._deployment_config.max_surge_percent == 20
+
+
+def test_only_a_model_that_gets_no_additional_node_stops_first():
+    ray = Growing(1, refused=1).start(version(scaling=Scaling())).update(version(changed=NAMES, scaling=Scaling()))
+
+    assert [name for name, count in ray.fewest.items() if not count] == [LARGE]
+
+
+@pytest.mark.parametrize("refused", [0, 1])
+def test_a_new_model_takes_the_node_of_the_one_that_it_replaces_only_if_it_gets_no_other(refused):
+    before, after = (on_a10g(scaling=Scaling(), **{name: (1, 1)}) for name in ("small", "other"))
+    ray = Growing(1, arrival_s=100, refused=refused).start(before).update(after)
+
+    assert ray.fewest == {ROUTER: 1, SMALL: 1 - refused, OTHER: 1}
+
+
+def test_repeating_an_interrupted_update_keeps_the_old_replica_until_the_new_one_runs():
+    after = version(changed=[LARGE], scaling=Scaling())
+    first, ray = (Growing(1, arrival_s=60).start(version(scaling=Scaling())) for _ in range(2))
+    ray.submit(first.update(after).steps[0])
+    ray.pause(1)
+
+    assert all(ray.update(after).fewest.values())
+
+
+def test_a_new_deployment_starts_with_the_replicas_for_the_current_load():
+    old_plan, old_name = with_large_on("g4dn.xlarge", 10)
+    new_plan, new_name = with_large_on("g5.xlarge", 6)
+    ray = scale(running(version(old_plan, scaling=Scaling()), t4=7, a10g=3), old_name, 4)
+    ray.update(version(new_plan, scaling=Scaling()))
+
+    configs = list(map(autoscaling_config, in_each_step(ray, new_name)))
+    assert ray.fewest[new_name] == 3
+    assert configs[-1].initial_replicas is None
+    assert configs[0].policy.get_serialized_policy_def()
+
+
+def test_autoscaled_models_are_updated_according_to_their_running_replicas():
+    scaling = Scaling(min_replicas={PLAN.placements[0].member: 0})
+    ray = scale(running(version(scaling=scaling)), LARGE, 2).update(version(changed=[VOTER, LARGE], scaling=scaling))
+
+    assert (ray.fewest[LARGE], len(ray.serving(LARGE)), len(ray.serving(VOTER))) == (1, 2, 0)
+    assert not any("unavailable" in note or "middle" in note for note in ray.notes)

@@ -1,0 +1,1 @@
+"""Updates between drawn pairs of plans, on a model of Ray Serve."""
