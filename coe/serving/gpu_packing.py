@@ -20,7 +20,6 @@ from coe.router.balancing import ROUTER
 from coe.router.preemption import Gpu, Move, competing_gaps, misleading_gaps, moves_to_fit
 from coe.serving.gpu_layout import GpuReservation as GpuReservation  # replicas of release 0.8.0 name it here
 from coe.serving.gpu_layout import Reservations, foreign_gpus, gpus_of, read_reservations
-from coe.types import Plan
 from coe.utils.private_controller import LeavingNodes
 
 log = logging.getLogger("coe.router")
@@ -118,23 +117,22 @@ class GpuPacking:
         self._retries: dict[Hashable, tuple[float, float]] = {}
         """For each layout that has been tried: the time of the next attempt, and the pause before it."""
 
-    async def run(self, active_plan: Callable[[], Plan]) -> None:
+    async def run(self) -> None:
         """Check for blocked replicas until canceled."""
         is_failing = False
         while True:
             await asyncio.sleep(INTERVAL_S)
             try:
-                await self._update(active_plan())
+                await self._update()
                 is_failing = False
             except Exception as error:  # a restarting head node does not respond for a while
                 if not is_failing:
                     log.warning("cannot find a GPU for pending replicas: %r", error)
                 is_failing = True
 
-    async def _update(self, plan: Plan) -> None:
+    async def _update(self) -> None:
         """Take one step toward starting a pending replica."""
-        node_types = _types_with_gaps(plan)
-        if not node_types or not await asyncio.to_thread(self._is_leader):
+        if not await asyncio.to_thread(self._is_leader):
             return
 
         usage = await self._control.read_usage()
@@ -145,7 +143,7 @@ class GpuPacking:
         if usage is None or usage.is_growing:
             return
 
-        for node_type in node_types:
+        for node_type in _types_with_gaps(usage.application["deployments"]):
             if await self._unblock(node_type, usage):
                 return
 
@@ -279,13 +277,18 @@ def _gpu_share(deployment: Mapping[str, Any]) -> float:
     return float(options.get("num_gpus") or 0.0)
 
 
-def _types_with_gaps(plan: Plan) -> list[str]:
-    """Return the instance types on whose GPUs replicas can leave gaps. Equal shares that fill a GPU leave none."""
+def _types_with_gaps(deployments: Mapping[str, Any]) -> list[str]:
+    """Return the instance types on whose GPUs replicas can leave gaps. Equal shares that fill a GPU leave none.
+
+    The router's plan is no guide, because an update starts the next plan's replicas beside those with the old shares.
+    """
     shares: dict[str, set[float]] = defaultdict(set)
-    for placement in plan.all_placements:
-        if placement.api is None and plan.device(placement).accelerators_per_node:
-            shares[placement.node_type].add(placement.reserved_share)
-    return [node_type for node_type, sizes in shares.items() if len(sizes) > 1 or _leaves_gaps(*sizes)]
+    for name, entry in deployments.items():
+        if "@" in name and _gpu_share(entry):
+            shares[name.partition("@")[2]].add(_gpu_share(entry))
+
+    updating = {name.partition("@")[2] for name, entry in deployments.items() if entry["status"] == "UPDATING"}
+    return [name for name, sizes in shares.items() if name in updating or len(sizes) > 1 or _leaves_gaps(*sizes)]
 
 
 def _leaves_gaps(share: float) -> bool:

@@ -114,7 +114,7 @@ class BoundRouter:
             BackgroundJob("connections", self._models.maintain_connections),
             BackgroundJob("startup watch", self._models.watch_startup),
             BackgroundJob("self-checks", lambda: self._self_checks.run(lambda: self._active.plan)),
-            BackgroundJob("GPU packing", lambda: packing.run(lambda: self._active.plan)),
+            BackgroundJob("GPU packing", packing.run),
         ]
 
     # --- Called by the user's deployments -----------------------------------------------------------------------------

@@ -150,11 +150,8 @@ class Cluster:
         await self.cancel_migration()
 
     def run(self, router="a", duration_s=600):
-        placements = (LARGE.model_copy(update={"share": share}) for share in self.targets)
-        plan = PLAN.model_copy(update={"placements": tuple(placements)})
-
         async def watch():
-            task = asyncio.ensure_future(GpuPacking(router, self, self).run(lambda: plan))
+            task = asyncio.ensure_future(GpuPacking(router, self, self).run())
             for _ in range(duration_s):
                 await asyncio.sleep(1)
                 self.tick()
