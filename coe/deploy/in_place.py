@@ -31,7 +31,7 @@ def update_in_place(blueprint: Blueprint, name: str, router: Deployment, command
 
     if "is_bound" in router.user_config:
         prefix = prefix_of(router.name)
-        cascade = blueprint.application(is_bound=True, prefix=prefix)
+        cascade = blueprint.as_bound_update(prefix).application(is_bound=True, prefix=prefix)
         replace_cascade(build_app(cascade, name=name, default_runtime_env=environment), prefix, command, log)
     else:
         cascade = blueprint.as_update_of(name, environment).application()

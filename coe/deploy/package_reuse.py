@@ -3,12 +3,17 @@
 Ray Serve restarts a deployment if its `runtime_env` changes, and the commands ship the same model under different URIs:
 in a package of its own, in one with all models, or in a folder on every node. Each deployment therefore records a
 digest of its own content. As long as that digest stays the same, the deployment keeps its URI.
+
+The self-check's rows are not part of the content, so neither new data nor a clone without data restarts a model. But no
+model may keep rows that have since become private. A digest thus has the form `CONTENT:DEPLOYED:ALLOWED`, with the
+exposure of the package's own sample, and the highest that a running model may keep.
 """
 
 from __future__ import annotations
 
 import hashlib
 import json
+import re
 from collections.abc import Collection, Iterable, Mapping
 from functools import cache
 from pathlib import Path
@@ -23,11 +28,15 @@ from coe.deploy.deployment_packages import file_references, shares
 from coe.deploy.image import PROJECT_URI
 from coe.deploy.package import IN_IMAGE
 from coe.members.checks import self_check
+from coe.serving.router_config import item_format
 from coe.types import Plan
 from coe.utils.private_api import replica_counts
 from coe.utils.release import release_id
 
 DIGEST_ENV = "COE_CONTENT"
+_DIGEST = re.compile(r"(?P<content>\w+):(?P<deployed>\d):(?P<allowed>\d)")
+_EXPOSURE = {None: 0, "synthetic": 1, "private data": 2, "data": 3}
+"""How much a self-check's sample reveals, by its origin. None stands for no sample."""
 
 RuntimeEnv = dict[str, Any]
 
@@ -39,6 +48,8 @@ def content_digests(
     samples: Collection[str],
     tokens: str | None = None,
     origin: self_check.Origin = "data",
+    *,
+    keeps_deployed_rows: bool = False,
 ) -> dict[str, str]:
     """Return a digest of each deployment's models and files.
 
@@ -46,14 +57,14 @@ def content_digests(
         plan: The plan.
         folder: The folder with its files.
         paths: The files that are deployed, relative to `folder`.
-        samples: The paths of the self-check's samples. Their rows do not count, so new data restarts no model.
+        samples: The paths of the self-check's samples.
         tokens: The tokens file, if it is deployed with the router.
-        origin: The origin of the samples. It counts, so that no model keeps rows that have since become private.
+        origin: The origin of the samples.
+        keeps_deployed_rows: Whether running models may keep their samples, whatever the origin.
     """
     deployed = Contents(tuple(paths), (), ())
     share_of = shares(folder, deployed, file_references(plan, tokens))
     models_of = {placement.deployment: placement.members for placement in plan.all_placements}
-    interface = plan.pool.model_dump(mode="json", exclude={"members"})
 
     # Any pickle may import a module that no other code does.
     modules = {path for path in deployed.travelling if path.suffix == ".py"}
@@ -67,12 +78,14 @@ def content_digests(
     digests = {}
     for name, share in share_of.items():
         files = {path.as_posix(): hash_file(path) for path in {*share.travelling, *unclaimed_modules}}
-        facts: list[Any] = [release_id(), interface, files]
-        for model in models_of.get(name, ()):
-            has_sample = self_check.sample_file(model) in samples
-            facts += [plan.pool.member(model).model_dump(mode="json"), origin if has_sample else None]
+        models = models_of.get(name, ())
+        facts: list[Any] = [release_id(), item_format(plan, with_examples=not models), files]
+        facts += [plan.pool.member(model).model_dump(mode="json") for model in models]
+        content = hashlib.sha256(json.dumps(facts, sort_keys=True).encode()).hexdigest()
 
-        digests[name] = hashlib.sha256(json.dumps(facts, sort_keys=True).encode()).hexdigest()
+        has_sample = any(self_check.sample_file(model) in samples for model in models)
+        exposure = _EXPOSURE[origin if has_sample else None]
+        digests[name] = f"{content}:{exposure}:{_EXPOSURE['data'] if keeps_deployed_rows else exposure}"
     return digests
 
 
@@ -122,9 +135,10 @@ def reuse_packages(
 
         old_env = running.get(name, {})
         old_uri = old_env.get("working_dir")
-        is_unchanged = old_env.get("env_vars", {}).get(DIGEST_ENV) == digest
-        if is_unchanged and _store_of(old_uri) == _store_of(uri):
+        old_digest = old_env.get("env_vars", {}).get(DIGEST_ENV)
+        if old_digest is not None and _may_stay(old_digest, digest) and _store_of(old_uri) == _store_of(uri):
             uri = old_uri
+            digest = old_digest
 
         env["env_vars"] = {**env.get("env_vars", {}), RELEASE_ENV: release_id(), DIGEST_ENV: digest}
         envs[name] = env
@@ -132,6 +146,17 @@ def reuse_packages(
             uris[name] = uri
 
     return {"code": uris, "runtime_envs": envs}
+
+
+def _may_stay(running: str, new: str) -> bool:
+    """Return whether a running package can stand in for a new one, given their digests."""
+    old_parts, new_parts = _DIGEST.fullmatch(running), _DIGEST.fullmatch(new)
+    if old_parts is None or new_parts is None:  # a URI, or the digest of an earlier release
+        return running == new
+
+    gains_self_check = old_parts["deployed"] == "0" != new_parts["deployed"]
+    is_allowed = old_parts["deployed"] <= new_parts["allowed"]
+    return old_parts["content"] == new_parts["content"] and is_allowed and not gains_self_check
 
 
 def _store_of(uri: str | None) -> str | None:

@@ -72,6 +72,7 @@ def item_format(plan: Plan, *, with_examples: bool = True) -> dict[str, Any]:
     """
     description = plan.pool.model_dump(mode="json", exclude={"members"})
     if not with_examples:
+        description.pop("ignored_columns", None)  # no model receives these, and live queries lack them
         for column in description.get("columns", ()):
             column.pop("example", None)
     return description

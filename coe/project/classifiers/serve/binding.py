@@ -47,18 +47,21 @@ def bind(project: ClassifierProject, *, local: bool | None, wait_for_nodes: bool
             return placeholder
 
         if address is not None:
-            packaged = _package_for_cluster(project, entrance, address)
+            with connected(address):
+                packaged = _package_for_cluster(project, entrance)
+                blueprint = packaged.blueprint if is_replica() else packaged.blueprint.as_bound_update(prefix)
         elif local is False:
             remedy = "call ray.init(address=...) before bind, or set RAY_ADDRESS"
             raise Unavailable(f"no Ray cluster is running here; {remedy}")
         else:
             packaged = _package_before_ray_starts(project, entrance)
+            blueprint = packaged.blueprint.as_bound_update(prefix)
 
-    return bound_application(packaged.blueprint, prefix, _notify, _BoundDeployment(packaged))
+    return bound_application(blueprint, prefix, _notify, _BoundDeployment(packaged))
 
 
-def _package_for_cluster(project: ClassifierProject, entrance: Entrance, address: str) -> PackagedPlan:
-    with connected(address), ExitStack() as stack:
+def _package_for_cluster(project: ClassifierProject, entrance: Entrance) -> PackagedPlan:
+    with ExitStack() as stack:
         record = SharedRecord(project)
         if not entrance.is_local and not is_replica():  # the user's replicas import the application, but deploy nothing
             record = stack.enter_context(locked_record(project, "Project.bind", _notify, waits=False))

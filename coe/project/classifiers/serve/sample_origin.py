@@ -11,13 +11,13 @@ from coe.storage.permissions import are_public
 def choose_origin(source: Deployable) -> tuple[Origin, str]:
     """Return the source of the self-check's inputs, and the reason if they are synthetic."""
     data = source.data
-    if any(data.is_ignored(source.folder / sample_file(model)) for model in source.file.models):
+    if _ignores_samples(source):
         return "synthetic", f"{IGNORE} excludes {FOLDER}"
     if data.withheld_reason:
         return "synthetic", data.withheld_reason
     if data.missing:
         return "synthetic", f"{data.missing} is not on this machine"
-    if source.results is None and source.kept_samples is None:
+    if _is_from_another_clone(source):
         return "synthetic", "another clone has this release's rows"
     if are_public(data.row_files):
         return "data", ""
@@ -27,3 +27,21 @@ def choose_origin(source: Deployable) -> tuple[Origin, str]:
         if getattr(source.file.service, key) is not None:
             return "synthetic", f"the data is not readable by all users, and others may have access to service.{key}"
     return "private data", ""
+
+
+def keeps_deployed_rows(source: Deployable) -> bool:
+    """Return whether running models may keep their rows: this deployment has none, but the user has withdrawn none."""
+    data = source.data
+    if not source.file.service.self_check or _ignores_samples(source):
+        return False
+    if data.withheld_reason:
+        return data.is_live_sample
+    return bool(data.missing) or _is_from_another_clone(source)
+
+
+def _ignores_samples(source: Deployable) -> bool:
+    return any(source.data.is_ignored(source.folder / sample_file(model)) for model in source.file.models)
+
+
+def _is_from_another_clone(source: Deployable) -> bool:
+    return source.results is None and source.kept_samples is None

@@ -24,6 +24,7 @@ from coe.project.classifiers.check.scaling_notes import ceiling_notes, deploymen
 from coe.project.classifiers.deployable import Deployable, with_results
 from coe.project.classifiers.serve.check_samples import sample_files
 from coe.project.classifiers.serve.deployed_project import report_settings
+from coe.project.classifiers.serve.sample_origin import keeps_deployed_rows
 from coe.project.classifiers.serve.upgrade_notes import upgrade_notes
 from coe.project.cluster_files import refuse_own_folder, write_files
 from coe.project.file import FILE
@@ -177,7 +178,15 @@ def project_digests(source: Deployable, plan: Plan, where: Where, samples: Sampl
     tokens = settings.access.tokens
     not_uploaded = [] if where == "cluster" or tokens is None else [tokens]
     contents = travelling(source, [*file_references(plan, tokens).values()], *not_uploaded)
-    return content_digests(plan, source.folder, contents.travelling, samples.texts, tokens, samples.origin)
+    return content_digests(
+        plan,
+        source.folder,
+        contents.travelling,
+        samples.texts,
+        tokens,
+        samples.origin,
+        keeps_deployed_rows=keeps_deployed_rows(source),
+    )
 
 
 def _lookalike_offers(source: Deployable, plan: Plan) -> list[Offer]:
