@@ -233,6 +233,10 @@ def _showing(settings: Mapping[str, str]) -> Iterator[None]:
         os.environ.update(before)
 
 
+_open_addresses: set[str] = set()
+"""The address of the enclosing `connected`, as it was given. Ray reports `auto` or a host name as an IP address."""
+
+
 @contextmanager
 def connected(address: str) -> Iterator[None]:
     """A driver's connection to the cluster at `address`; an existing one is used and left open.
@@ -240,14 +244,16 @@ def connected(address: str) -> Iterator[None]:
     Raises `Unavailable` where this process is connected to another cluster.
     """
     if ray.is_initialized():
-        if not _is_same(ray.get_runtime_context().gcs_address, address):
+        if address not in _open_addresses and not _is_same(ray.get_runtime_context().gcs_address, address):
             raise Unavailable(other_connection(address))
         yield
         return
     connect(address)
+    _open_addresses.add(address)
     try:
         yield
     finally:
+        _open_addresses.clear()
         stop_long_polls()
         ray.shutdown()
 

@@ -43,6 +43,7 @@ from coe.project.classifiers.serve.target_nodes import Target, choose_target
 from coe.project.classifiers.serve.upgrade_notes import upgrade_notes
 from coe.project.classifiers.serve.verification import verify_service
 from coe.project.classifiers.service_record import SharedRecord, locked_record
+from coe.project.classifiers.shared_results import share_observations
 from coe.project.deployed_files import has_file_record, record_files
 from coe.project.folder import Notify, ProjectFolder, locked
 from coe.project.history import History, Release, Submission, read_history, write_history
@@ -51,6 +52,7 @@ from coe.project.release_files import delete_unused_files
 from coe.project.rollout import packages
 from coe.project.running import Where
 from coe.serving.app import CascadeArgs
+from coe.types import Plan
 
 log = logging.getLogger("coe")
 
@@ -64,6 +66,7 @@ class PackagedPlan:
     target: Target
     samples: Samples
     blueprint: Blueprint
+    replaced: Plan | None
 
 
 @contextmanager
@@ -112,7 +115,8 @@ def package(source: Deployable, target: Target, entrance: Entrance, notify: Noti
     where: Where = "local" if target.is_local else "cluster"
     code_place: Where = "local" if target.is_local and entrance.reads_local_files else "cluster"
 
-    notify(plan_summary(plan, served_plan(source.project)))
+    replaced = served_plan(source.project)
+    notify(plan_summary(plan, replaced))
     for note in fleet_notes(source, plan):
         notify(note)
 
@@ -131,7 +135,7 @@ def package(source: Deployable, target: Target, entrance: Entrance, notify: Noti
         name=source.file.name,
         route_prefix=settings.route_prefix if "route_prefix" in settings.model_fields_set else None,
     )
-    return PackagedPlan(source, entrance, target, samples, blueprint)
+    return PackagedPlan(source, entrance, target, samples, blueprint, replaced)
 
 
 class Deployment:
@@ -222,6 +226,12 @@ class Deployment:
     def _share_release(self) -> None:
         if self._release is not None:
             self._record.share_release(self._release)
+
+        # A check shares no measurements while its models differ from the served ones.
+        replaced = self.packaged.replaced
+        has_new_measurements = self._plan.observations != (replaced and replaced.observations)
+        if has_new_measurements and self.packaged.source.results is not None and not self._entrance.is_local:
+            share_observations(self._project.cache)
 
     def _read_history(self) -> History:
         return read_history(self._project.cache, is_local=self._entrance.is_local)

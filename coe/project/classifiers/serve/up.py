@@ -20,7 +20,8 @@ from coe.deploy.package_reuse import reuse_packages, running_envs
 from coe.errors import Command, Unavailable
 from coe.members.base import make_runner
 from coe.members.deployment_entry import running_applications
-from coe.project.classifiers.deployable import Deployable, deployable, missing_data
+from coe.project.classifiers.deployable import Deployable, missing_data
+from coe.project.classifiers.deployment_record import RECORD_FILE
 from coe.project.classifiers.project import ClassifierProject
 from coe.project.classifiers.serve.deployment import Deployment, fit, locked_service, package
 from coe.project.classifiers.serve.entrance import Entrance
@@ -134,13 +135,17 @@ def _deploy_to_cluster(
         with release_to_deploy(project, entrance, switch, SharedRecord(project), notify) as (source, _):
             raise Unavailable(no_cluster({node.node_type: node.count for node in source.plan.nodes}))
 
+    # Planning may read the ledger of another cluster, and its errors come first. Only a fresh clone needs the record.
+    has_own_plan = switch is None and not missing_data(project) and not pin_notice(project.cache)
+    if has_own_plan and project.cache.path(RECORD_FILE).exists():
+        project.plan()
+
     with ExitStack() as stack:
         try:
             stack.enter_context(connected(address))
         except Unavailable:
-            # An error in the project comes first, and has its own exit code.
-            if switch is None and not missing_data(project) and not pin_notice(project.cache):
-                deployable(project)
+            if has_own_plan:
+                project.plan()
             raise
 
         record = stack.enter_context(locked_service(project, entrance, notify))
