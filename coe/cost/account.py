@@ -13,7 +13,7 @@ from __future__ import annotations
 
 import re
 from collections import Counter
-from collections.abc import Iterable, Mapping, Sequence
+from collections.abc import Mapping, Sequence
 from dataclasses import dataclass, field
 from fnmatch import fnmatchcase
 
@@ -81,25 +81,32 @@ class Account:
         return tuple(quota for quota in in_market if _is_in_family(offer, quota.family) and quota.taken_by(offer))
 
 
-def parse_quotas(entries: Mapping[str, object], known: Sequence[Offer]) -> tuple[FamilyQuota, ...]:
+def parse_quotas(
+    entries: Mapping[str, object], listed: Sequence[Offer], others: Sequence[Offer]
+) -> tuple[FamilyQuota, ...]:
     """Parse the key `quotas`.
 
     Args:
         entries: The limit of each family, such as ``{"aws/g*": "32 vCPUs"}``.
-        known: All instance types that a family could mean. A family that covers none of them is a mistake.
+        listed: The instance types of `machines`.
+        others: Those of the price list. A family that covers no type of either is a mistake.
 
     Raises:
         InvalidInput: A limit has no unit, or a family covers nothing.
     """
+    known = [*listed, *others]
+    clouds = {_cloud(offer) for offer in listed if offer.is_in_cloud}
+
     quotas = []
     problems = []
     for family, amount in entries.items():
         where = f"quotas.{family}"
         members = [offer for offer in known if _is_in_family(offer, family)]
-        stated = _AMOUNT.fullmatch(str(amount).strip())
+        stated = _AMOUNT.fullmatch(" ".join(str(amount).split()))
 
         if not members:
-            problems.append(_unknown_family(family, where, known))
+            meant = {_split(family)[0], *clouds}
+            problems.append(_unknown_family(family, where, [offer for offer in known if _cloud(offer) in meant]))
         elif stated is None:
             number = amount if type(amount) is int and amount >= 0 else 32
             remedy = f"write `{family}: {number} vCPUs`; to limit the nodes of a type, use `quota` under `machines`"
@@ -143,7 +150,7 @@ def _is_in_family(offer: Offer, family: str) -> bool:
     return may_name_gpu and accelerators.is_called(offer.accelerator, name)
 
 
-def _unknown_family(family: str, where: str, known: Iterable[Offer]) -> Problem:
+def _unknown_family(family: str, where: str, known: Sequence[Offer]) -> Problem:
     names: dict[str, None] = {}
     for offer in filter(lambda offer: offer.is_in_cloud, known):
         names[_cloud(offer)] = None
@@ -151,7 +158,9 @@ def _unknown_family(family: str, where: str, known: Iterable[Offer]) -> Problem:
         if offer.accelerators_per_node:
             names[f"{_cloud(offer)}/{offer.accelerator}"] = None
 
-    remedy = "name a cloud, a pattern such as `aws/g*`, or a GPU type such as `gcp/L4`"
-    if similar := similar_names(family, list(names), cutoff=0.5):
+    in_a_cloud = [f"{_cloud(offer)}/{family}" for offer in known if _is_in_family(offer, f"{_cloud(offer)}/{family}")]
+
+    remedy = "name a cloud, a pattern such as `aws/g*`, or a cloud's GPU type such as `aws/L4`"
+    if similar := in_a_cloud or similar_names(family, list(names), cutoff=0.5):
         remedy = f"did you mean `{similar[0]}`? Otherwise, {remedy}"
     return Problem(where, "covers no instance type in the price list or in `machines`", f"'{family}'", remedy)

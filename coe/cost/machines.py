@@ -144,5 +144,5 @@ def offers(
     if problems:
         raise InvalidInput(problems)
 
-    account = Account(parse_quotas(quotas, [*found, *catalog.offers()]) if quotas else ())
+    account = Account(parse_quotas(quotas, found, catalog.offers()) if quotas else ())
     return Prices(offers=account.apply(add_router_types(found, routers, catalog, can_share=True)))

@@ -14,6 +14,7 @@ from coe.errors import InvalidInput, Problem
 from coe.members.devices import local_hardware
 from coe.members.devices.occupancy import occupied_gpus
 from coe.project.file import ProjectFile
+from coe.project.price_notes import doubtful_price_notes, unused_key_warnings
 from coe.project.sites import unlinked_site_warnings
 from coe.types import Offer, Prices
 from coe.types.notes import Note, with_code
@@ -39,7 +40,7 @@ def offers_of(
 
 def account_of(file: ProjectFile, offers: Sequence[Offer]) -> Account:
     """Return a project's quotas and its own prices of disks and addresses, given the offers of its `machines`."""
-    quotas = parse_quotas(file.quotas, [*offers, *catalog_of(file).offers()]) if file.quotas else ()
+    quotas = parse_quotas(file.quotas, offers, catalog_of(file).offers()) if file.quotas else ()
     return Account(quotas, {} if machines.is_here(file.machines) else file.service.billing.usd_per_month)
 
 
@@ -106,7 +107,10 @@ def named_offers(file: ProjectFile, prices: Prices) -> list[Offer]:
 
 
 def offer_warnings(file: ProjectFile, available: Sequence[Offer], planned: Sequence[Offer]) -> Iterator[Note]:
-    """Yield warnings about planned GPUs that are not free, retired types, and keys that have no effect."""
+    """Yield warnings about planned GPUs that are not free, retired types, doubtful prices and unused keys."""
+    catalog = catalog_of(file)
+    yield from doubtful_price_notes(available, planned, catalog)
+    yield from with_code("setting_unused", unused_key_warnings(file, [*available, *planned], catalog))
     yield from with_code("sites_unlinked", unlinked_site_warnings(file.sites, available))
 
     if machines.is_here(file.machines):
@@ -129,8 +133,16 @@ def offer_warnings(file: ProjectFile, available: Sequence[Offer], planned: Seque
     if allows_spot(file) and planned and all(offer.market != "spot" for offer in available):
         remedy = "remove it"
         if rented := [offer for offer in planned if offer.market == "on_demand"]:
-            remedy = machines.spot_remedy(max(rented, key=lambda offer: offer.usd_per_hour), catalog_of(file))
+            remedy = machines.spot_remedy(max(rented, key=lambda offer: offer.usd_per_hour), catalog)
         yield Note("spot_unused", f"`spot` has no effect, because nothing in `machines` has a spot price: {remedy}.")
+
+    spot = [offer for offer in available if offer.market == "spot" and offer.quota != 0]
+    if spot and not allows_spot(file) and all(offer.market != "spot" for offer in planned):
+        yield Note(
+            "setting_unused",
+            f"Spot instances such as {machines.name_of(spot[0])} are not used, because `promise.spot` is 0. "
+            "Add the share of the load that may run on them to `promise`, as in `spot: 50%`.",
+        )
 
 
 def is_cluster(file: ProjectFile) -> bool:

@@ -19,7 +19,7 @@ from coe.project.by_class import AUTO, ClassLimits
 from coe.project.load.settings import LoadSettings, parse_load
 from coe.project.quantities import seconds, share, usd_per_period
 from coe.types import BEST, FrozenModel, Name, Workload
-from coe.types.base import ExtendedModel
+from coe.types.base import AcceptsPercent, ExtendedModel
 from coe.types.workloads import LATENCIES, Budget
 
 Seconds = Annotated[float, BeforeValidator(seconds)]
@@ -124,8 +124,8 @@ class Promise(FrozenModel):
     """Confidence level of the certificate."""
     survive_node_loss: bool = False
     """Plan enough capacity to lose any one node. Losing the Ray head node also requires `service.redis`."""
-    spot: Annotated[float, Field(ge=0, le=1)] = 0.0
-    """Share of the load that may run on spot instances."""
+    spot: Annotated[float, Field(ge=0, le=1), AcceptsPercent] = 0.0
+    """Share of the load that may run on spot instances, such as `50%`."""
     target_utilization: Share = 0.6
     """The highest share of a replica's or router's throughput that the peak load may use, such as 80%. A higher target
     rents fewer nodes, but leaves less room for bursts and wrong timings. With autoscaling, the replicas' target is

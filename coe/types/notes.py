@@ -95,11 +95,14 @@ WarningCode = Literal[
     "fast_preprocessing_saves",
     "paid_nodes_uncounted",
     "paid_nodes_idle",
+    "price_far_from_list",
+    "discount_on_spot",
     # Keys that have no effect.
     "placement_unused",
     "preprocessing_unused",
     "spot_unused",
     "sites_unlinked",
+    "setting_unused",
     # The load and autoscaling.
     "doubtful_load_trace",
     "load_above_plan",

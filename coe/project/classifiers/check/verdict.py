@@ -33,6 +33,7 @@ from coe.project.classifiers.check.size_notes import size_notes
 from coe.project.classifiers.check.timing_notes import timing_notes
 from coe.project.classifiers.keys.clients import check_moderation, client_notes
 from coe.project.classifiers.keys.monitoring import audit_forecast, audits_of, monitoring_line
+from coe.project.classifiers.keys.unused_keys import unused_key_notes
 from coe.project.classifiers.live.refutation import live_evidence
 from coe.project.classifiers.stages import hub_models
 from coe.project.classifiers.stages.long_texts import certified_length_notes, window_limit_notes
@@ -134,10 +135,7 @@ def _notes(
 ) -> Iterator[Note]:
     """Yield the notes on what the plan rests on, in the order of the stages."""
     file = project.file
-    unused = [model for model in file.placement if model not in plan.cascade.members]
-    if unused:
-        yield Note("placement_unused", f"The placement of {', '.join(unused)} has no effect: not in this cascade.")
-
+    yield from unused_key_notes(file, plan)
     yield from with_code("doubtful_load_trace", stages.requirements.load.warnings)
     yield from stages.inputs.notes()
     yield from stages.students.notes()

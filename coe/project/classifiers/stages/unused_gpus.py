@@ -84,7 +84,9 @@ class UnusedGpus:
             is_owned = offer.market == "owned"
             if not offer.accelerators_per_node or offer.market == "simulated":
                 continue
-            if not is_owned and accelerators.has_datasheet_rates(offer.accelerator):
+
+            is_timed = any(profile.accelerator == offer.accelerator for profile in self.profiles.profiles)
+            if not is_owned and (is_timed or offer.quota == 0) and accelerators.has_datasheet_rates(offer.accelerator):
                 continue
 
             machine = offer.part_of or offer.node_type
