@@ -11,6 +11,7 @@ import pytest
 from pydantic import BaseModel
 
 import coe
+from coe.project.classifiers.check.result import Check
 from coe.simulator.figures import Simulated
 from tests.fleet_case import aws_plan
 
@@ -71,3 +72,10 @@ def test_the_results_that_a_release_has_pickled_still_work(release):
     assert json.loads(json.dumps(check.as_dict()))["usd_per_month"] == pytest.approx(coe.monthly(plan).usd)
     assert simulation.plan == plan
     assert "latency" in str(simulation)
+
+
+def test_a_check_keeps_the_warnings_that_it_had_before_notes_existed():
+    earlier = object.__new__(Check)
+    vars(earlier).update(name="shop", plan=aws_plan(), found=None, warnings=("Look at the data.",))
+
+    assert "Look at the data." in pickle.loads(pickle.dumps(earlier)).warnings

@@ -94,7 +94,8 @@ class Check(CheckFindings):
         return str(self)
 
     def __setstate__(self, state: dict[str, Any]) -> None:
-        vars(self).update(state, notes=tuple(map(upgraded, state.get("notes", ()))))
+        notes = state.get("notes", state.get("warnings", ()))  # their name in releases 0.4.0 and 0.5.0
+        vars(self).update(state, notes=tuple(map(upgraded, notes)))
 
     def _repr_html_(self) -> str:
         return check_html(str(self), self.plan)
