@@ -202,9 +202,8 @@ class _Update:
         """Switch the router, or the gateway, to the new version before the replicas that it no longer calls stop."""
         router = self._new[self._router]
         if not self._needs_replicas(self._router):
-            if any(
-                goal.replicas < self._old_counts[name] or name not in self._new for name, goal in self._goals.items()
-            ):
+            shrinks = any(goal.replicas < self._old_counts[name] for name, goal in self._goals.items())
+            if shrinks or self._step.keys() != self._new.keys():
                 self._deploy_router(router)
             return
 
@@ -368,7 +367,9 @@ class _Update:
     def _needs_replicas(self, name: str) -> bool:
         if name not in self._step:
             return True
-        kept = 0 if self._is_replaced(name) else self._watch.reading.running(name)
+
+        # An unchanged model that already waits for a node, as beside its standby, does not hold up the update.
+        kept = 0 if self._is_replaced(name) else max(self._old_counts[name], min_replicas(self._step[name]))
         return kept < self._goals[name].replicas
 
     def _is_replaced(self, name: str) -> bool:
@@ -379,7 +380,9 @@ class _Update:
         return name in reading.failed or any(replica.is_outdated for replica in reading.of(name))
 
     def _is_unfinished(self, name: str) -> bool:
-        return self._is_half_replaced(name) or self._old_counts[name] < min_replicas(self._step[name])
+        deployment = self._step[name]
+        is_starting = has_surge(deployment) and self._old_counts[name] < min_replicas(deployment)
+        return is_starting or self._is_half_replaced(name)
 
     def _is_placed(self, name: str) -> bool:
         reading = self._watch.reading

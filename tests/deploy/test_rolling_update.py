@@ -36,6 +36,8 @@ from coe.utils.private_api import autoscaling_config
 from tests.fleet_case import aws_plan
 from tests.project.gateway_case import project
 
+pytestmark = pytest.mark.slow
+
 PLAN = aws_plan()
 NAMES = [p.deployment for p in PLAN.placements]
 VOTER, LARGE = NAMES[0], NAMES[-1]
@@ -257,7 +259,6 @@ def test_a_config_file_that_only_adds_replicas_takes_the_steps_too():
     assert not replaces_replicas(two, two)
 
 
-@pytest.mark.slow
 @pytest.mark.parametrize("seed", [*range(8), *(pytest.param(seed, marks=pytest.mark.long) for seed in range(8, 200))])
 def test_a_drawn_update_ends_on_exactly_the_planned_nodes(seed):
     outcome = simulate(drawn_pair(seed), seed)
@@ -424,6 +425,14 @@ def test_a_new_model_takes_the_node_of_the_one_that_it_replaces_only_if_it_gets_
     ray = Growing(1, arrival_s=100, refused=refused).start(before).update(after)
 
     assert ray.fewest == {ROUTER: 1, SMALL: 1 - refused, OTHER: 1}
+
+
+def test_an_unchanged_model_that_is_sold_out_holds_up_no_update():
+    ray = Growing(0)
+    ray.wait = lambda: ray.pause(10)  # Ray Serve does not wait for a deployment that is scaling up
+    ray.start(version(scaling=Scaling())).update(version(changed=[VOTER], scaling=Scaling()))
+
+    assert ray.now_s() < 60
 
 
 def test_repeating_an_interrupted_update_keeps_the_old_replica_until_the_new_one_runs():

@@ -56,7 +56,7 @@ def deploy(tmp_path, monkeypatch):
         yield deploy
 
 
-@pytest.mark.parametrize("kind", ["texts", "records"])
+@pytest.mark.parametrize("kind", ["records", pytest.param("texts", marks=pytest.mark.long)])
 def test_recertifying_on_live_queries_restarts_no_model(tmp_path, deploy, kind):
     write_project(tmp_path, kind, ignored="")
     assert deploy() == BOTH

@@ -1,6 +1,6 @@
 """Update drawn pairs of plans on exactly the nodes that they name, against a model of Ray Serve's rollout.
 
-    python -m benchmarks.service.updates [--pairs 400] [--first-seed 1000] [--json OUT]
+    python -m benchmarks.service.updates.drawn_updates [--pairs 200] [--first-seed 1000] [--json OUT]
 
 Half of the pairs are replans for another speed and load. The others have random replicas, shares, instance types and
 voters. In both, each model has new weights with a probability of 0.3. For comparison, Ray Serve gets each new plan in
@@ -21,7 +21,7 @@ from coe.cli.console import quiet_solver
 def main() -> None:
     """Measure and publish."""
     parser = argparse.ArgumentParser(description=__doc__, formatter_class=argparse.RawDescriptionHelpFormatter)
-    parser.add_argument("--pairs", type=int, default=400)
+    parser.add_argument("--pairs", type=int, default=200)
     parser.add_argument("--first-seed", type=int, default=1000)
     parser.add_argument("--json", metavar="OUT")
     args = parser.parse_args()
@@ -41,7 +41,7 @@ def main() -> None:
             if method == "coe" and (outcome.hangs or outcome.disturbed):
                 print(f"seed {seed}: {outcome}")
 
-    publish("updates", [{"method": method, **row} for method, row in counts.items()], args.json)
+    publish("drawn_updates", [{"method": method, **row} for method, row in counts.items()], args.json)
 
 
 if __name__ == "__main__":
