@@ -7,9 +7,12 @@ import time
 from collections import defaultdict
 from collections.abc import Callable, Mapping, Sequence
 from concurrent.futures import ThreadPoolExecutor
+from contextlib import suppress
 from dataclasses import dataclass, replace
+from typing import Any
 
 import ray
+from ray.exceptions import GetTimeoutError
 
 from coe.cluster.autoscaler import AutoscalerState, read_autoscaler
 from coe.cluster.nodes import Node, living
@@ -68,7 +71,7 @@ class LiveCluster:
 
     def read(self) -> ClusterReading:
         """Return the current state, without the replicas' GPUs."""
-        deployments = private_controller.deployment_replicas(self._application)
+        deployments = self._ask_controller()
         replicas = [
             ReplicaClaim(
                 id=entry["id"],
@@ -84,6 +87,12 @@ class LiveCluster:
         targets = {name: deployment["target"] for name, deployment in deployments.items()}
         failed = frozenset(name for name, deployment in deployments.items() if deployment["status"] == "DEPLOY_FAILED")
         return ClusterReading(living(ray.nodes()), available_resources_per_node(), replicas, targets, failed)
+
+    def _ask_controller(self) -> dict[str, dict[str, Any]]:
+        """Wait for a busy or restarting controller, as `serve.status` does."""
+        while True:
+            with suppress(GetTimeoutError):
+                return private_controller.deployment_replicas(self._application)
 
     def locate(self, reading: ClusterReading) -> list[ReplicaClaim]:
         """Return the replicas with their GPUs. Ray does not report these, so each model's replica is asked once."""

@@ -120,9 +120,12 @@ class StepPlanner:
         return Disruption(kept, routers, len(self.outages(stopped)), len(stopped))
 
     def outages(self, stopped: Sequence[ReplicaClaim]) -> list[str]:
-        """Return the deployments that have no other replicas than these."""
+        """Return the deployments that have no other replicas than these, unless the router can do without them."""
         counts = Counter(replica.deployment for replica in stopped)
-        return [name for name, count in counts.items() if count == self.room.counts[name]]
+        emptied = [name for name, count in counts.items() if count == self.room.counts[name]]
+
+        can_switch = all(self.room.counts[name] for name, goal in self.goals.items() if goal.replicas)
+        return [name for name in emptied if self.goals[name].replicas or not can_switch]
 
     def can_repack(self, name: str, updating: Collection[str]) -> bool:
         """Return whether the router can make room by moving smaller replicas, except those that are `updating`."""

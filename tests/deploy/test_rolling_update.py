@@ -201,6 +201,12 @@ def test_a_new_model_takes_the_place_of_a_removed_one_replica_by_replica():
     assert (ray.serving(LARGE), ray.serving(ROUTER)) == unchanged
 
 
+def test_the_router_leaves_a_removed_model_early_if_that_spares_a_changed_one():
+    ray = running(on_a10g(large=(1, 0.75), small=(1, 0.75)), a10g=3).update(on_a10g(large=(2, 0.875), other=(1, 0.75)))
+
+    assert all(ray.fewest.values())
+
+
 @pytest.mark.parametrize("has_packing", [True, False])
 def test_scattered_replicas_of_an_unchanged_model_stop_only_if_the_router_does_not_move_them(has_packing, monkeypatch):
     if not has_packing:
