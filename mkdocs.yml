@@ -109,6 +109,7 @@ nav:
           - high-availability.md
       - Operations:
           - retraining.md
+          - updates.md
           - rollback.md
           - teams.md
           - security.md
