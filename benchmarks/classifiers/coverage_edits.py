@@ -8,7 +8,7 @@ from __future__ import annotations
 
 from collections.abc import Iterator, Sequence
 from dataclasses import dataclass
-from functools import cache
+from functools import cache, cached_property
 
 import numpy as np
 
@@ -26,11 +26,11 @@ from tests import factories
 
 EPSILON = 0.02
 REFERENCE = "large"
-POPULATION = 40_000
+POPULATION = 20_000
 CHECKS = 6
 """The length of a history: a first check and five edits."""
-SEQUENCES = 4
-"""The number of sequences of costs, each with its own calibration rows."""
+HISTORIES_PER_SEQUENCE = 250
+"""The histories that share their costs and their calibration rows, since the searches take most of the time."""
 
 
 @dataclass(frozen=True)
@@ -47,29 +47,41 @@ class _Attempt:
         excess = is_reference_right.astype(np.int8) - np.reshape(is_right, (-1, len(world)))
         return cls(initial_levels(front, level), excess)
 
+    @cached_property
+    def _above_limit(self) -> list[IntArray]:
+        return [excess for excess in self.excess if excess.mean() > EPSILON]
+
     def certified_risks(self, rows: IntArray) -> Iterator[float]:
         """Yield the true risk of each cascade that passes the fallback procedure on these rows."""
         level = 0.0
         for initial_level, excess in zip(self.levels, self.excess, strict=True):
             level += initial_level
-            losses, gains = int((excess[rows] > 0).sum()), int((excess[rows] < 0).sum())
-            if level and PairedCounts("excess", losses, gains, len(rows)).passes(EPSILON, level):
+            if level and _counts(excess[rows]).passes(EPSILON, level):
                 yield float(excess.mean())
             else:
                 level = 0.0
+
+    def is_wrong(self, rows: IntArray) -> bool:
+        """Return whether a cascade above the limit passes."""
+        # The exact tests are slow, and none passes by less than one standard error.
+        margins = (_counts(excess[rows]).safety_margin(EPSILON) for excess in self._above_limit)
+        return any(margin > 1 for margin in margins) and any(risk > EPSILON for risk in self.certified_risks(rows))
+
+
+def _counts(excess: IntArray) -> PairedCounts:
+    return PairedCounts("excess", int((excess > 0).sum()), int((excess < 0).sum()), len(excess))
 
 
 def wrong_histories(items: int, histories: int, delta: float, rng: np.random.Generator) -> tuple[int, int, int]:
     """Return the numbers of histories with a wrong certificate, with any certificate, and with a naively wrong one."""
     wrong = certified = naive_wrong = 0
     for number in range(histories):
-        attempts, naive = _attempts(number % SEQUENCES, delta)
+        attempts, naive = _attempts(number // HISTORIES_PER_SEQUENCE, delta)
         rows = rng.integers(0, POPULATION, items)
 
-        risks = [risk for attempt in attempts for risk in attempt.certified_risks(rows)]
-        certified += bool(risks)
-        wrong += any(risk > EPSILON for risk in risks)
-        naive_wrong += any(risk > EPSILON for attempt in naive for risk in attempt.certified_risks(rows))
+        certified += any(next(attempt.certified_risks(rows), None) is not None for attempt in attempts)
+        wrong += any(attempt.is_wrong(rows) for attempt in attempts)
+        naive_wrong += any(attempt.is_wrong(rows) for attempt in naive)
     return wrong, certified, naive_wrong
 
 
