@@ -10,6 +10,9 @@ With many instance types, the first pass solves only a shortlist (`coe.planner.s
 last, for all types, and looks only for a cheaper placement. Usually one program shows that there is none. Advice keeps
 to the shortlist throughout.
 
+A large fleet with many tiers or instance types would take the solver minutes. It then only provides the two prices
+between which the second pass searches; see `_Entry.is_large`.
+
 A placement counts only if `Judge` accepts it. It is proved optimal only if it costs no more than every lower bound.
 If there is none, the search is repeated with deployments that are late for less traffic than the SLO allows.
 
@@ -22,6 +25,7 @@ import math
 from bisect import bisect_left
 from collections.abc import Callable, Iterator, Mapping, Sequence
 from dataclasses import dataclass, replace
+from functools import cached_property
 
 from coe.errors import Unavailable
 from coe.planner.branch_and_bound import USD_TOLERANCE, lower_bound_usd_per_hour, solve, solve_root
@@ -36,7 +40,8 @@ from coe.planner.candidates import (
 from coe.planner.check import utilisation
 from coe.planner.packing import planned_gpus
 from coe.planner.plan_builder import build_plan
-from coe.planner.problem import PlacementProblem
+from coe.planner.problem import PlacementProblem, Solution
+from coe.planner.refinement import merge_replicas
 from coe.planner.relaxation import without_queues
 from coe.planner.shortlist import on_node_types, shortlisted
 from coe.planner.wider_search import interval_relaxation
@@ -53,8 +58,10 @@ UTILIZATION_STEP = 0.85
 _MAX_TYPES = 3
 """The most instance types in a fleet beyond the latency bound."""
 _MAX_EXACT_TIERS = 2
-"""With more tiers, dividing the SLO exactly takes the solver minutes, and `FleetSearch` tunes the batches anyway."""
-_FIRST_PASS_GAP = 0.02
+_MAX_EXACT_DEVICES = 4
+_SHORTLIST_GAP = 0.02
+_DEEP_GAP = 0.05
+"""The first pass's optimality gap for a large fleet with more than `_MAX_EXACT_TIERS` tiers."""
 _MAX_REJECTIONS = 12
 _CHEAPER_USD_PER_HOUR = 10 * USD_TOLERANCE
 _SIGNIFICANT_Z = 2.0
@@ -89,17 +96,34 @@ class _Entry:
         candidate: The cascade and its problem in one cluster.
         precedence: Its rank at equal cost; lower is better.
         bound_usd_per_hour: A lower bound on its rent and fees.
+        relaxed: The solution without queues that gives this bound, if `FleetSearch` will follow the solver.
         result: Its cheapest accepted placement, or the reason why it has none.
         searched_usd_per_hour: The price below which `FleetSearch` has found nothing.
-        is_shortlisted: Whether the solver's first pass has left out some instance types.
+        is_shortlisted: Whether the solver must return for the instance types that its first pass has left out.
     """
 
     candidate: Candidate
     precedence: tuple[float, int]
     bound_usd_per_hour: float
+    relaxed: Solution | None = None
     result: PlacedCandidate | str = ""
     searched_usd_per_hour: float = 0.0
     is_shortlisted: bool = False
+
+    @cached_property
+    def is_large(self) -> bool:
+        """Whether it needs several GPUs or CPU nodes, and has too many tiers or types to be solved exactly."""
+        problem = self.candidate.problem
+
+        # Only the solver packs models by their memory.
+        if self.relaxed is None or problem.is_fitted:
+            return False
+
+        nodes = self.relaxed.nodes
+        devices = sum(nodes.get(o.node_type, 0) * max(1, o.accelerators_per_node) for o in problem.offers)
+        if _is_deep(problem):
+            return devices > 1
+        return devices > _MAX_EXACT_DEVICES and shortlisted(problem) is not None
 
     @property
     def total_bound_usd_per_hour(self) -> float:
@@ -174,18 +198,25 @@ def _entries(request: PlanRequest) -> Iterator[_Entry]:
 
         for problem in problems:
             in_cluster = replace(candidate, problem=problem, other_clusters=())
-            yield _Entry(in_cluster, precedence, _lower_bound_usd_per_hour(problem, request))
+            yield _bounded_entry(in_cluster, precedence, request)
 
 
-def _lower_bound_usd_per_hour(problem: PlacementProblem, request: PlanRequest) -> float:
-    """Return a bound on a problem's rent and fees. One in whole nodes takes longer, but saves simulations."""
+def _bounded_entry(candidate: Candidate, precedence: tuple[float, int], request: PlanRequest) -> _Entry:
+    """Return a candidate with a bound on its rent and fees. One in whole nodes takes longer, but saves simulations."""
+    problem = candidate.problem
     relaxed = _relaxation(problem, request)
-    if request.is_simulated or problem.is_fitted:
-        root = solve_root(relaxed)
-        return math.inf if root is None else root.bound_usd_per_hour
+    if not request.is_simulated and not problem.is_fitted:
+        usd_per_hour = lower_bound_usd_per_hour(relaxed)
+        return _Entry(candidate, precedence, math.inf if usd_per_hour is None else usd_per_hour)
 
-    usd_per_hour = lower_bound_usd_per_hour(relaxed)
-    return math.inf if usd_per_hour is None else usd_per_hour
+    root = solve_root(relaxed)
+    if root is None:
+        return _Entry(candidate, precedence, math.inf)
+    return _Entry(candidate, precedence, root.bound_usd_per_hour, root if _searches_fleets(problem, request) else None)
+
+
+def _is_deep(problem: PlacementProblem) -> bool:
+    return len(problem.path) > _MAX_EXACT_TIERS
 
 
 def _relaxation(problem: PlacementProblem, request: PlanRequest) -> PlacementProblem:
@@ -323,8 +354,7 @@ class _Search:
             may_tie = entry.precedence[0] == best.precedence[0] and entry.total_bound_usd_per_hour <= max_usd_per_hour
             if may_tie and problem.quota.keys() == quota.keys():
                 limited = replace(entry.candidate, problem=replace(problem, max_gpus=max_gpus, quota=quota))
-                bound_usd_per_hour = _lower_bound_usd_per_hour(limited.problem, self._request)
-                originals[_Entry(limited, entry.precedence, bound_usd_per_hour)] = entry
+                originals[_bounded_entry(limited, entry.precedence, self._request)] = entry
 
         try:
             found = _Search(replace(self._request, progress=None), list(originals), self._judge, max_usd_per_hour).run()
@@ -349,13 +379,12 @@ class _Search:
             entry.result = _describe_bound(entry)
             return
 
-        shortlist = None if problem.gap else shortlisted(problem)
-        is_deep = len(problem.path) > _MAX_EXACT_TIERS and _searches_fleets(problem, self._request)
-        entry.is_shortlisted = shortlist is not None and not is_deep
-
-        candidate = entry.candidate
-        if is_deep or entry.is_shortlisted:
-            candidate = replace(candidate, problem=replace(shortlist or problem, gap=problem.gap or _FIRST_PASS_GAP))
+        if not problem.gap and (shortlist := shortlisted(problem)) is not None:
+            problem = replace(shortlist, gap=_SHORTLIST_GAP)
+            entry.is_shortlisted = not entry.is_large
+        if entry.is_large and _is_deep(problem):
+            problem = replace(problem, gap=max(problem.gap, _DEEP_GAP))
+        candidate = replace(entry.candidate, problem=problem)
 
         try:
             result, bound_usd_per_hour = self._first_accepted(candidate, budget_usd_per_hour)
@@ -423,16 +452,7 @@ class _Search:
             return
 
         relaxed = without_queues(candidate.problem)
-        try:
-            cutoff_usd_per_hour = budget_usd_per_hour + 2 * USD_TOLERANCE
-            solution = solve(relaxed, below_usd_per_hour=cutoff_usd_per_hour, remaining=self._request.remaining)
-        except Unavailable:
-            if self._best is None:
-                raise
-            return
-
-        if solution is not None or not candidate.problem.is_fitted:
-            entry.bound_usd_per_hour = budget_usd_per_hour if solution is None else solution.bound_usd_per_hour
+        solution = self._solve_relaxation(entry, relaxed, budget_usd_per_hour)
         if solution is None:
             return
 
@@ -442,6 +462,24 @@ class _Search:
         entry.searched_usd_per_hour = budget_usd_per_hour if placed is None else placed.usd_per_hour
         if placed is not None:
             self._record(entry, placed)
+
+    def _solve_relaxation(self, entry: _Entry, relaxed: PlacementProblem, max_usd_per_hour: float) -> Solution | None:
+        """Return the optimum without queues, and raise the entry's bound to it. A large entry keeps its first one."""
+        remaining = self._request.remaining
+        if entry.is_large and entry.relaxed is not None and (remaining is None or remaining() > 0):
+            return merge_replicas(replace(relaxed, latency_s=math.inf), entry.relaxed)
+
+        try:
+            cutoff_usd_per_hour = max_usd_per_hour + 2 * USD_TOLERANCE
+            solution = solve(relaxed, below_usd_per_hour=cutoff_usd_per_hour, remaining=remaining)
+        except Unavailable:
+            if self._best is None:
+                raise
+            return None
+
+        if solution is not None or not relaxed.is_fitted:
+            entry.bound_usd_per_hour = max_usd_per_hour if solution is None else solution.bound_usd_per_hour
+        return solution
 
     def result(self) -> FleetResult:
         """Return the best placement, with the reports on it."""
