@@ -12,8 +12,9 @@ The cheapest fleet, for a cascade and for a single model alike:
     fleet         `cheapest_fleet`: a best-first search over the cascades, between a lower bound and the solver's plan
     fleet_search  the fleets between those two prices
     layouts       the ways to divide one fleet's devices among the models
-    queueing      the latency estimate that ranks those layouts
-    tuning        their batch sizes
+    sizing        the replicas, batch sizes and routers that a load needs
+    queueing      the latency estimate that ranks layouts
+    tuning        their batch sizes, by simulation
     acceptance    the simulations that every plan must pass
 
 The cheapest autoscaled month, likewise:

@@ -27,13 +27,14 @@ import numpy as np
 
 from coe.cost.model import SECONDS_PER_HOUR
 from coe.planner.branch_and_bound import USD_TOLERANCE
-from coe.planner.candidates import Candidate, PlacedCandidate
+from coe.planner.candidates import Candidate, PlacedCandidate, with_routers
 from coe.planner.problem import PlacementProblem
 from coe.planner.regions import root_region
 from coe.planner.relaxation import without_queues
 from coe.scheduler.acceptance import Judge
-from coe.scheduler.layouts import Layout, Layouts, Nodes
+from coe.scheduler.layouts import Layouts, Nodes
 from coe.scheduler.queueing import ReplicaType
+from coe.scheduler.sizing import Layout, routers_for
 from coe.scheduler.tuning import Tuner
 from coe.types import FloatArray
 from coe.types.quotas import clamp_to_limits
@@ -101,6 +102,7 @@ class FleetSearch:
         self._budgets_s = region.max_latency_s
 
         self._layouts = Layouts(self._problem, self._budgets_s, candidate.late_shares)
+        self._with_routers = cache(self._layouts_with_routers)
 
     def cheapest(self, relaxed: PlacedCandidate, max_types: int) -> PlacedCandidate | None:
         """Return the cheapest placement that the simulator accepts, or None if no fleet within the budget passes.
@@ -174,15 +176,32 @@ class FleetSearch:
             bisect_left(range(most), True, lo=1, key=passes)
 
     def _try(self, nodes: Nodes, layouts: Sequence[Layout]) -> bool:
+        """Return whether a fleet passes: with the fewest routers, or else with those that its batch sizes need."""
+        if self._tune(self._candidate, nodes, layouts):
+            return True
+
+        needed = {routers_for(self._candidate, layout) for layout in layouts}
+        for routers in sorted(needed - {self._problem.router_replicas}):
+            candidate, beside_routers = self._with_routers(routers)
+            if self._tune(candidate, nodes, beside_routers.best(nodes)):
+                return True
+        return False
+
+    def _layouts_with_routers(self, routers: int) -> tuple[Candidate, Layouts]:
+        problem = with_routers(self._problem, routers, self._candidate.workload)
+        candidate = replace(self._candidate, problem=problem)
+        return candidate, Layouts(problem, self._budgets_s, candidate.late_shares)
+
+    def _tune(self, candidate: Candidate, nodes: Nodes, layouts: Sequence[Layout]) -> bool:
         """Return whether any layout of a fleet is accepted. If it is the cheapest so far, it lowers the budget."""
         for layout in layouts:
             slowest = max(layout.values(), key=lambda allotment: allotment.estimate.latency_s)
-            misses = self._misses[slowest.performance]
+            misses = self._misses[candidate.problem.router_replicas, slowest.performance]
             if any(self._misses_too(layout, *miss) for miss in misses):
                 continue
 
             self._work += _WORK_PER_TUNING
-            tuner = Tuner(self._candidate, layout, nodes)
+            tuner = Tuner(candidate, layout, nodes)
             placed = tuner.accepted(self._judge)
             if placed is None:
                 misses.append((layout, tuner.lowest_s))
@@ -204,7 +223,7 @@ class FleetSearch:
 
         # A model with other replicas may also stop waiting for its batches to fill.
         gains_s = [missed[member].estimate.latency_s - layout[member].estimate.latency_s for member in changed]
-        waited = any(missed[member].needs_batches(self._problem) for member in changed)
+        waited = any(missed[member].min_batch_size > 1 for member in changed)
         gain_s = _ESTIMATE_ERROR * max(0.0, *gains_s) + waited * self._problem.batch_wait_s
         return missed_s - gain_s > (1 + _NOISE) * self._problem.latency_s
 
@@ -283,7 +302,7 @@ class FleetSearch:
         column = kind.largest
         budget_s = self._budgets_s[column.tier] / (column.profile.error_factor or 1.0)
         sizes = list(kind.batch_s)
-        in_time = sizes[: 1 + sum(seconds <= budget_s for seconds in kind.batch_s.values())]
+        in_time = sizes[: 1 + len(kind.sizes_within(budget_s))]
 
         replica_per_s = min(
             self._problem.target_utilisation * kind.full_per_s, max(size / kind.batch_s[size] for size in in_time)

@@ -1,13 +1,13 @@
 """The most promising ways to divide one fleet's devices among the models of a cascade.
 
 A beam search takes the models from the lightest to the heaviest. Each gets some of the devices that are left, and
-`coe.scheduler.queueing` ranks the results. The ranking reads only the fleet and the load. The SLO merely ends the list.
+`coe.scheduler.sizing` ranks the results. The ranking reads only the fleet and the load. The SLO merely ends the list.
 """
 
 from __future__ import annotations
 
 import math
-from collections.abc import Hashable, Iterator, Mapping, Sequence
+from collections.abc import Iterator, Mapping, Sequence
 from dataclasses import replace
 from functools import cache
 from itertools import chain, combinations, groupby
@@ -19,16 +19,12 @@ from coe.planner.batch_sizes import column_series
 from coe.planner.check import member_faults
 from coe.planner.columns import Series
 from coe.planner.problem import PlacementProblem, Solution
-from coe.scheduler.queueing import Deployments, Estimate, Pool, ReplicaType, estimate_latency
+from coe.scheduler.queueing import Deployments, Pool, ReplicaType
+from coe.scheduler.sizing import Allotment, Layout, ModelSizing
 
 MAX_ESTIMATE = 1.3
 """A layout is dropped if its estimated latency exceeds the SLO by this factor."""
 
-_GROWTH = (1.0, 1.1, 1.25, 1.5, 2.0, 3.0)
-"""The numbers of replicas to try, relative to the fewest that carry the load."""
-_MAX_GROWTH = 4
-_SPARE_REPLICAS = 3
-"""A model gets at most `_MAX_GROWTH` times the fewest replicas, plus this many. More would be idle processes."""
 _MAX_SMALL_REPLICAS = 8
 """A model that needs more replicas than this gets no shares below one half."""
 _MIN_GAIN = 0.01
@@ -43,38 +39,6 @@ Nodes = Mapping[str, int]
 """A fleet: the number of nodes by instance type."""
 
 _Free = tuple[tuple[Pool, float], ...]
-
-
-class Allotment(NamedTuple):
-    """The replicas of one model, with their estimated latency."""
-
-    deployments: Deployments
-    estimate: Estimate
-
-    @property
-    def pools(self) -> tuple[Pool, ...]:
-        """The pools that the replicas run on."""
-        return tuple(replica_type.pool for replica_type, _ in self.deployments)
-
-    @property
-    def devices(self) -> float:
-        """The GPUs and vCPUs that the replicas take."""
-        return sum(replica_type.share * count for replica_type, count in self.deployments)
-
-    @property
-    def performance(self) -> Hashable:
-        """The numbers and speeds of the replicas. Allotments on other instance types may have the same."""
-        return tuple((kind.largest.member, count, *kind.batch_s.values()) for kind, count in self.deployments)
-
-    def needs_batches(self, problem: PlacementProblem) -> bool:
-        """Return whether the replicas exceed the target utilization if they take one item at a time."""
-        member = self.deployments[0][0].largest.member
-        unbatched_per_s = sum(count / kind.batch_s[1] for kind, count in self.deployments)
-        return problem.demand_per_s[member] > problem.target_utilisation * unbatched_per_s
-
-
-Layout = Mapping[str, Allotment]
-"""The replicas of each model."""
 
 
 class _Partial(NamedTuple):
@@ -103,7 +67,10 @@ class Layouts:
 
     def __init__(self, problem: PlacementProblem, budgets_s: Sequence[float], late_shares: Sequence[float]) -> None:
         self._problem = problem
-        self._late_shares = late_shares
+        self._sizing = {
+            member: ModelSizing(problem, problem.demand_per_s[member], budgets_s[tier], late_shares[tier])
+            for member, tier in problem.tier_of.items()
+        }
         self._offers = {offer.node_type: offer for offer in problem.offers}
         self._tiers = [problem.members_of(tier) for tier in range(problem.tiers)]
 
@@ -120,7 +87,8 @@ class Layouts:
 
         self._options = cache(self._list_options)
         self._fastest_s = cache(self._lowest_latency_s)
-        self._estimate = cache(self._estimate_latency)
+        self._allotment = cache(lambda member, deployments: self._sizing[member].allotment(deployments))
+        self._counted = cache(self._count_replicas)
 
     def is_promising(self, nodes: Nodes) -> bool:
         """Return whether a fleet might meet the SLO if each model had all of it."""
@@ -149,7 +117,7 @@ class Layouts:
         for c, count in solution.replicas.items():
             series = problem.columns[c].series
             deployments[series.member] += ((self._by_series[series], count),)
-        return {member: Allotment(used, self._estimate(member, used)) for member, used in deployments.items()}
+        return {member: self._allotment(member, used) for member, used in deployments.items()}
 
     # --- The beam ---
 
@@ -225,7 +193,7 @@ class Layouts:
     def _list_options(self, member: str, free: _Free) -> list[Allotment]:
         """Return a model's valid allotments, without those that take more of the same pools and are no faster."""
         counted = (self._counted(member, room) for room in self._rooms(member, free))
-        allotments = [Allotment(used, self._estimate(member, used)) for used in dict.fromkeys(chain(*counted))]
+        allotments = [self._allotment(member, used) for used in dict.fromkeys(chain(*counted))]
         allotments.sort(key=lambda allotment: (allotment.pools, allotment.devices, allotment.estimate))
 
         options = []
@@ -240,7 +208,7 @@ class Layouts:
     def _lowest_latency_s(self, member: str, free: _Free) -> float:
         """Return a model's estimated latency with as many replicas as it can use."""
         largest = (self._counted(member, room)[-1:] for room in self._rooms(member, free))
-        return min((self._estimate(member, used).latency_s for used in chain(*largest)), default=math.inf)
+        return min((self._allotment(member, used).estimate.latency_s for used in chain(*largest)), default=math.inf)
 
     def _rooms(self, member: str, free: _Free) -> list[Deployments]:
         """Return the most replicas that fit, for each largest share and each range of pools in order of their speed."""
@@ -259,20 +227,13 @@ class Layouts:
                 rooms.append(tuple(filter(None, filled)))
         return list(dict.fromkeys(rooms))
 
-    def _counted(self, member: str, room: Deployments) -> list[Deployments]:
+    def _count_replicas(self, member: str, room: Deployments) -> list[Deployments]:
         """Return the first replicas of a room, in increasing numbers from the fewest that carry the model's load."""
-        problem = self._problem
-        missing_per_s = problem.demand_per_s[member] / problem.target_utilisation
-
-        fewest = 0
-        for replica_type, count in room:
-            needed = min(count, max(0, math.ceil(missing_per_s / replica_type.full_per_s - 1e-9)))
-            missing_per_s -= needed * replica_type.full_per_s
-            fewest += needed
-        if missing_per_s > 1e-9 * problem.demand_per_s[member]:
+        fewest = self._sizing[member].fewest_replicas(room)
+        if fewest is None:
             return []
 
-        pinned = sum(pin.replicas or 0 for pin in problem.counted if pin.member == member)
+        pinned = sum(pin.replicas or 0 for pin in self._problem.counted if pin.member == member)
         if pinned:
             return [_first(room, pinned)]
 
@@ -281,14 +242,7 @@ class Layouts:
         if fewest > _MAX_SMALL_REPLICAS and first.share < 0.5 and has_larger_share:
             return []
 
-        fewest = max(fewest, problem.min_replicas)
-        most = min(sum(count for _, count in room), _MAX_GROWTH * fewest + _SPARE_REPLICAS)
-        totals = {fewest + 1, fewest + 2, most, *(math.ceil(growth * fewest) for growth in _GROWTH)}
-        return [_first(room, total) for total in sorted(totals) if total <= most]
-
-    def _estimate_latency(self, member: str, deployments: Deployments) -> Estimate:
-        late_share = self._late_shares[self._problem.tier_of[member]]
-        return estimate_latency(deployments, self._problem.demand_per_s[member], late_share)
+        return [_first(room, total) for total in self._sizing[member].replica_counts(room, fewest)]
 
     def _is_valid(self, member: str, deployments: Deployments) -> bool:
         """Return whether replicas meet the constraints on one model, such as its redundancy."""

@@ -10,10 +10,14 @@ import math
 from collections.abc import Sequence
 from dataclasses import dataclass
 from functools import cached_property
+from itertools import accumulate
 from typing import NamedTuple
+
+import numpy as np
 
 from coe.cost.capacity import service_s
 from coe.planner.columns import Column
+from coe.types import FloatArray
 
 
 class Pool(NamedTuple):
@@ -49,12 +53,37 @@ class ReplicaType:
         """The time of a batch, for the sizes 1, 2, 3, 4, 6, 8, 12 and so on, and for the largest size."""
         largest = self.largest.batch_size
         sizes = {base * 2**power for base in (1, 3) for power in range(largest.bit_length())} | {largest}
-        return {size: service_s(self.largest.profile, size) / self.share for size in sorted(sizes) if size <= largest}
+        return {size: self.seconds(size) for size in sorted(sizes) if size <= largest}
 
     @cached_property
     def full_per_s(self) -> float:
         """The highest throughput of one replica."""
         return max(column.full_per_s[0] for column in self.columns)
+
+    @cached_property
+    def throughput_per_s(self) -> FloatArray:
+        """The throughput of one replica, indexed by batch size. It is 0 below the smallest column's size."""
+        timed_sizes = [column.batch_size for column in self.columns]
+        timed_s = [column.batch_size / column.full_per_s[0] for column in self.columns]
+
+        sizes = np.arange(self.largest.batch_size + 1, dtype=np.float64)
+        return np.asarray(sizes / np.interp(sizes, timed_sizes, timed_s, left=math.inf))
+
+    @cached_property
+    def _best_per_s(self) -> list[float]:
+        return list(accumulate(self.throughput_per_s.tolist(), max))
+
+    def best_per_s(self, max_batch_size: float) -> float:
+        """Return the highest throughput of one replica with any batch size up to a limit."""
+        return self._best_per_s[int(min(max_batch_size, self.largest.batch_size))]
+
+    def seconds(self, batch_size: int) -> float:
+        """Return the time of a batch, or that of the largest if it exceeds that."""
+        return service_s(self.largest.profile, min(batch_size, self.largest.batch_size)) / self.share
+
+    def sizes_within(self, limit_s: float) -> list[int]:
+        """Return the sizes in `batch_s` that take no longer than a limit."""
+        return [size for size, seconds in self.batch_s.items() if seconds <= limit_s]
 
 
 Deployments = tuple[tuple[ReplicaType, int], ...]
@@ -68,17 +97,19 @@ class Estimate(NamedTuple):
     batch_size: int
 
 
-def estimate_latency(deployments: Deployments, rate_per_s: float, late_share: float) -> Estimate:
+def estimate_latency(deployments: Deployments, rate_per_s: float, late_share: float, burst_size: int = 1) -> Estimate:
     """Estimate the time in a model's queue and replicas that only a share of its queries exceeds.
 
     Args:
         deployments: The model's replicas.
         rate_per_s: Its load.
         late_share: The share of its queries that may be late.
+        burst_size: The size that a burst's batch reaches, even if smaller batches would be faster.
     """
     types = [replica_type for replica_type, _ in deployments]
     error_factor = max(replica_type.largest.profile.error_factor or 1.0 for replica_type in types)
     replicas = sum(count for _, count in deployments)
+    burst_s = max(replica_type.seconds(burst_size) for replica_type in types) if burst_size > 1 else 0.0
 
     best = Estimate(math.inf, 1)
     for size in _common_sizes(types):
@@ -91,10 +122,11 @@ def estimate_latency(deployments: Deployments, rate_per_s: float, late_share: fl
             continue
 
         filling_s = min((size - 1) / rate_per_s, batch_s / replicas)
-        planned_s = batch_s + filling_s + _wait_s(rate_per_s, capacity_per_s, replicas, late_share)
+        slowest_s = max(batch_s, burst_s)
+        planned_s = slowest_s + filling_s + _wait_s(rate_per_s, capacity_per_s, replicas, late_share)
 
         # Estimated timings need a margin: in the simulation, or else in the analytic bound of two batches.
-        latency_s = min(error_factor * planned_s, max(planned_s, 2 * error_factor * batch_s))
+        latency_s = min(error_factor * planned_s, max(planned_s, 2 * error_factor * slowest_s))
         best = min(best, Estimate(latency_s, size))
     return best
 

@@ -11,7 +11,8 @@ from coe.planner.batch_sizes import column_at
 from coe.planner.candidates import Candidate, PlacedCandidate, is_valid_without_slo
 from coe.planner.packing import on_cheapest_nodes
 from coe.scheduler.acceptance import Judge
-from coe.scheduler.layouts import Layout, Nodes, balanced_solution
+from coe.scheduler.layouts import Nodes, balanced_solution
+from coe.scheduler.sizing import Layout, tier_batch_sizes
 
 _MAX_MISS = 1.4
 """Other batch sizes are tried only if the first ones miss the SLO by less than this factor."""
@@ -51,12 +52,12 @@ class Tuner:
 
     def accepted(self, judge: Judge) -> PlacedCandidate | None:
         """Return the first placement that meets the SLO, in a coordinate descent over the tiers' batch sizes."""
-        largest = tuple(self._size_range(tier)[-1] for tier in range(self._problem.tiers))
+        largest = tuple(map(self._max_size, range(self._problem.tiers)))
         smallest = self._smallest_sizes(largest)
         if smallest is None:
             return None
 
-        estimated = tuple(map(self._estimated_size, range(self._problem.tiers)))
+        estimated = tier_batch_sizes(self._problem, self._layout)
         best = tuple(min(high, max(low, size)) for low, size, high in zip(smallest, estimated, largest, strict=True))
 
         # The last tier usually takes longest. The first trial is the starting point itself.
@@ -79,24 +80,25 @@ class Tuner:
                     return None
         return None
 
-    def _size_range(self, tier: int) -> range:
-        """Return the batch sizes that all replicas of a tier support. It is never empty, but may be invalid."""
-        series = [kind.columns for kind, _ in self._deployments if kind.largest.tier == tier]
-        low = max(columns[0].batch_size for columns in series)
-        high = min(columns[-1].batch_size for columns in series)
-        return range(min(low, high), high + 1)
+    def _max_size(self, tier: int) -> int:
+        return min(kind.largest.batch_size for kind, _ in self._deployments if kind.largest.tier == tier)
 
-    def _estimated_size(self, tier: int) -> int:
-        return max(self._layout[member].estimate.batch_size for member in self._problem.members_of(tier))
+    def _min_size(self, tier: int) -> int:
+        return max(self._layout[member].min_batch_size for member in self._problem.members_of(tier))
 
     def _smallest_sizes(self, largest: _BatchSizes) -> _BatchSizes | None:
-        """Return the smallest batch sizes with which the replicas and the routers carry the load; None if none do."""
+        """Return the smallest valid batch sizes, or None if there are none."""
+        for_load = tuple(map(self._min_size, range(self._problem.tiers)))
+        if self._place(for_load) is not None:
+            return for_load
+
+        # Routers, decoding or spare capacity need larger batches than the replicas do.
         sizes = self._most_efficient_sizes(largest)
         if self._place(sizes) is None:
             return None
 
         for tier in reversed(range(self._problem.tiers)):
-            smaller = range(self._size_range(tier).start, sizes[tier])
+            smaller = range(min(for_load[tier], sizes[tier]), sizes[tier])
             trials = [_with_size(sizes, tier, size) for size in smaller]
             is_smallest_valid = not trials or self._place(trials[0]) is not None
             position = 0 if is_smallest_valid else bisect_left(trials, True, key=lambda trial: bool(self._place(trial)))
