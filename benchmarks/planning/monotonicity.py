@@ -1,127 +1,222 @@
-"""Check that an easier project never costs more.
+"""Check the laws of the scheduler's prices, for the plan and for its baseline.
 
-    python -m benchmarks.planning.monotonicity [--pairs 500] [--first-seed 100] [--months] [--traces FILE] [--json OUT]
+    python -m benchmarks.planning.monotonicity [--projects 42] [--first-seed 40000] [--profiles FILE] [--laws LAW ...]
+        [--months] [--traces FILE] [--folders fresh|edited] [--results FILE] [--minutes 5] [--json OUT]
 
-Each pair is a seeded project and one relaxation of it. A third of the projects have servers with four or eight GPUs and
-need several routers. Half of the others have an SLO within twice the fastest one.
+- A faster model, a lower load or price, a looser SLO or one more instance type never raises the invoice by over 3%,
+  and never removes the plan.
+- Twice the load costs at most twice as much, quotas aside.
 
-With `--months`, the projects autoscale, and their monthly invoices are compared.
+A pair is the invoice of a seeded project before and after one such edit, so a project gives twelve pairs. Seeds from
+30,000 on draw `hard_projects`.
+
+With `--months`, the projects autoscale. With `--folders`, they are written as coe.yaml, and `coe` searches and
+certifies their cascades too. Each edit then gets a fresh folder, or one in which the project was planned before.
 """
 
 from __future__ import annotations
 
 import argparse
 import math
-from collections import Counter
+import shutil
+import tempfile
+from collections.abc import Iterator, Sequence
 from dataclasses import replace
+from functools import cache
+from pathlib import Path
+from typing import NamedTuple
 
 import numpy as np
 
 import coe
 from benchmarks.figures import publish
+from benchmarks.planning.hard_projects import add_profiles_argument, draw_project, kind_of
 from benchmarks.planning.month_projects import add_month_arguments, month_plan, month_project, month_usd
-from benchmarks.planning.small_projects import CPU_TYPES, GPU_TYPES, SmallProject, benchmark_project, scaled_profiles
+from benchmarks.planning.project_folders import EXTRA_MODEL, plan_in_folder
+from benchmarks.planning.resumable import Row, add_resume_arguments, run_seeds
+from benchmarks.planning.small_projects import CPU_TYPES, GPU_TYPES, SmallProject, scaled_profiles
 from coe.cli.console import quiet_solver
 from coe.cost.machines import name_of
-from coe.types import Prices
+from coe.cost.model import HOURS_PER_MONTH
+from coe.scheduler.request import single_model_cascade
+from coe.types import Offer, Prices, Profiles
 
-RELAXATIONS = ("more types", "machines: aws", "looser SLO", "faster timings", "lower load")
-TOLERANCE_USD = 1e-6
-MONTH_RELAXATIONS = ("more types", "higher quota", "looser SLO", "faster timings", "lower load")
-MONTH_TOLERANCE = 0.02
+LAWS = ("faster model", "lower load", "lower price", "looser SLO", "one more type", "twice the load")
+OTHER_EDITS = ("machines: aws", "higher quota", "one more model")
+"""One more model is no law: it changes the cascades that are tested, so a certificate may be lost by chance."""
+TOLERANCE = 0.03
+
+
+class Pair(NamedTuple):
+    """The monthly cost of the plan or of the baseline, before and after an edit. It is infinite without a plan."""
+
+    law: str
+    side: str
+    before_usd: float
+    after_usd: float
+
+    @property
+    def ratio(self) -> float:
+        """The cost after the edit, relative to what the law expects at most."""
+        return self.after_usd / self.before_usd / (2 if self.law == "twice the load" else 1)
+
+    @property
+    def is_violation(self) -> bool:
+        """Whether the pair breaks its law. Twice the load has no tolerance."""
+        return self.ratio > 1 + (1e-6 if self.law == "twice the load" else TOLERANCE)
 
 
 def main() -> None:
     """Measure and publish."""
     parser = argparse.ArgumentParser(description=__doc__, formatter_class=argparse.RawDescriptionHelpFormatter)
-    parser.add_argument("--pairs", type=int, default=500)
-    parser.add_argument("--first-seed", type=int, default=100)
+    parser.add_argument("--projects", type=int, default=42)
+    parser.add_argument("--first-seed", type=int, default=40_000)
+    parser.add_argument("--laws", nargs="+", choices=(*LAWS, *OTHER_EDITS), default=LAWS)
+    parser.add_argument("--folders", choices=("fresh", "edited"))
     parser.add_argument("--json", metavar="OUT")
+    add_profiles_argument(parser)
     add_month_arguments(parser)
+    add_resume_arguments(parser)
     args = parser.parse_args()
+    if "one more model" in args.laws and not args.folders:
+        parser.error("'one more model' needs --folders, because only those search for cascades")
+    if args.folders and args.traces:
+        parser.error("--folders draws only daily loads; remove --traces")
+
+    by_law: dict[str, list[Pair]] = {}
+    for row in run_seeds(lambda seed: _measure(seed, args), args):
+        for pair in map(Pair._make, row["pairs"]):
+            by_law.setdefault(pair.law, []).append(pair)
+            if pair.is_violation:
+                costs = f"${pair.before_usd:,.0f}, then ${pair.after_usd:,.0f}"
+                print(f"seed {row['seed']} ({row['kind']}), {pair.side}, {pair.law}: {costs}", flush=True)
+    publish("monotonicity", [_summary(law, pairs) for law, pairs in by_law.items()], args.json)
+
+
+def _measure(seed: int, args: argparse.Namespace) -> Row:
+    project = draw_project(seed, args.profiles)
     if args.months:
-        publish("monotonicity_months", compare_months(args), args.json)
-        return
+        autoscaled = month_project(seed, args.traces, args.profiles)
+        project = replace(project, load=autoscaled.load) if args.folders else autoscaled
 
-    counts = {
-        name: Counter({"pairs": 0, "had no plan": 0, "invoice fell": 0, "invoice rose": 0}) for name in RELAXATIONS
+    with quiet_solver():
+        if args.folders:
+            pairs = list(compare_in_folders(project, seed, args.laws, is_edited=args.folders == "edited"))
+        else:
+            pairs = list(compare(project, seed, args.laws))
+    return {"seed": seed, "kind": kind_of(seed, args.profiles), "pairs": pairs}
+
+
+def _summary(law: str, pairs: Sequence[Pair]) -> Row:
+    ratios = [pair.ratio for pair in pairs if pair.before_usd < math.inf]
+    return {
+        "edit": law,
+        "pairs": len(pairs),
+        "had a plan": len(ratios),
+        "fell": sum(ratio < 1 - TOLERANCE for ratio in ratios),
+        "violations": sum(pair.is_violation for pair in pairs),
+        "largest ratio": max(ratios, default=math.nan),
     }
-    for seed in range(args.first_seed, args.first_seed + args.pairs):
-        name = RELAXATIONS[seed % len(RELAXATIONS)]
-        with quiet_solver():
-            before, after = rents_usd_per_hour(benchmark_project(seed), seed, name)
-
-        counts[name]["pairs"] += 1
-        counts[name]["had no plan"] += before == math.inf
-        counts[name]["invoice fell"] += after < before - TOLERANCE_USD
-        counts[name]["invoice rose"] += after > before + TOLERANCE_USD
-        if after > before + TOLERANCE_USD:
-            print(f"seed {seed}, {name}: ${before:.3f}, then ${after:.3f}")
-    publish("monotonicity", [{"relaxation": name, **row} for name, row in counts.items()], args.json)
 
 
-def compare_months(args: argparse.Namespace) -> list[dict[str, object]]:
-    """Return a row for each relaxation of the autoscaled projects."""
-    ratios: dict[str, list[float]] = {}
-    for seed in range(args.first_seed, args.first_seed + args.pairs):
-        project = month_project(seed, args.traces)
-        name = MONTH_RELAXATIONS[seed % len(MONTH_RELAXATIONS)]
-        before, after = months_usd(project, seed, name)
-        if before < math.inf:
-            ratios.setdefault(name, []).append(after / before)
-        if after > (1 + MONTH_TOLERANCE) * before:
-            print(f"seed {seed}, {project.load.kind} load, {name}: ${before:,.0f}, then ${after:,.0f}")
-
-    return [
-        {
-            "relaxation": name,
-            "pairs with a plan": len(values),
-            "fell by over 2%": sum(ratio < 1 - MONTH_TOLERANCE for ratio in values),
-            "rose by over 2%": sum(ratio > 1 + MONTH_TOLERANCE for ratio in values),
-            "largest ratio": f"{max(values):.3f}",
-        }
-        for name, values in ratios.items()
-    ]
+# --- Pairs ---
 
 
-def months_usd(project: SmallProject, seed: int, relaxation: str) -> tuple[float, float]:
-    """Return the monthly invoice of an autoscaled project, and that of its relaxation."""
-    if relaxation != "higher quota":
-        return month_usd(month_plan(project)), month_usd(month_plan(relaxed(project, relaxation, seed)))
-
-    # The cheapest rented type with GPUs gets the quota.
-    rented = (offer for offer in project.prices.offers if offer.accelerators_per_node and not offer.paid)
-    limited = min(rented, key=lambda offer: offer.usd_per_hour)
-
-    def usd_with(quota: int) -> float:
-        offers = (o.model_copy(update={"quota": quota}) if o is limited else o for o in project.prices.offers)
-        return month_usd(month_plan(replace(project, prices=Prices(offers=tuple(offers)))))
-
-    return usd_with(1 + seed % 3), usd_with(4 + seed % 7)
+def compare(project: SmallProject, seed: int, laws: Sequence[str] = LAWS) -> Iterator[Pair]:
+    """Yield the pairs of a project's own cascades, and those of its large model alone."""
+    original = cache(lambda: _invoices_usd(project))
+    for law in laws:
+        before, after = apply_edit(project, law, seed)
+        yield from _pairs(law, original() if before is project else _invoices_usd(before), _invoices_usd(after))
 
 
-def rents_usd_per_hour(project: SmallProject, seed: int, relaxation: str) -> tuple[float, float]:
-    """Return the invoice of a seeded project, and that of its relaxation."""
-    return project.invoice_usd_per_hour(), relaxed(project, relaxation, seed).invoice_usd_per_hour()
+def compare_in_folders(project: SmallProject, seed: int, laws: Sequence[str], *, is_edited: bool) -> Iterator[Pair]:
+    """Yield the pairs of a project whose cascades are searched. An edited folder has the results of the first plan."""
+    with tempfile.TemporaryDirectory() as temporary:
+        first = Path(temporary, "first")
+        for number, law in enumerate(laws):
+            before, after = apply_edit(project, law, seed)
+            before_usd = plan_in_folder(before, first)
+
+            second = Path(temporary, f"edit-{number}")
+            if is_edited:
+                shutil.copytree(first, second)
+            yield from _pairs(law, before_usd, plan_in_folder(after, second))
 
 
-def relaxed(project: SmallProject, relaxation: str, seed: int) -> SmallProject:
-    """Return a project with more instance types, or with an SLO, timings or a load that are 3 to 50% easier."""
+def invoice_usd(project: SmallProject) -> float:
+    """Return the monthly invoice of a fixed or an autoscaled project; infinite if it has no plan."""
+    if project.load is None:
+        return HOURS_PER_MONTH * project.invoice_usd_per_hour()
+    return month_usd(month_plan(project))
+
+
+def _invoices_usd(project: SmallProject) -> tuple[float, float]:
+    baseline = replace(project, cascade=single_model_cascade("large"), alternatives=())
+    return invoice_usd(project), invoice_usd(baseline)
+
+
+def _pairs(law: str, before_usd: Sequence[float], after_usd: Sequence[float]) -> list[Pair]:
+    return [Pair(law, *costs) for costs in zip(("plan", "baseline"), before_usd, after_usd, strict=True)]
+
+
+# --- Edits ---
+
+
+def apply_edit(project: SmallProject, law: str, seed: int) -> tuple[SmallProject, SmallProject]:
+    """Return a project before and after a law's edit. An amount changes by a factor of 1.03 to 1.5."""
     rng = np.random.default_rng([seed, 2])
     factor = float(np.exp(rng.uniform(np.log(1.03), np.log(1.5))))
     workload = project.workload
+    offers = project.prices.offers
 
-    if relaxation == "more types":
-        listed = [name_of(offer) for offer in project.prices.offers]
-        added = rng.choice([name for name in (*CPU_TYPES, *GPU_TYPES) if name not in listed], 2, replace=False)
-        return replace(project, prices=Prices(offers=(*project.prices.offers, *coe.machines(added.tolist()).offers)))
-    if relaxation == "machines: aws":
-        return replace(project, prices=coe.machines(["aws"]))
-    if relaxation == "looser SLO":
-        return replace(project, workload=workload.model_copy(update={"latency_s": factor * workload.latency_s}))
-    if relaxation == "lower load":
-        return replace(project, workload=workload.model_copy(update={"rate_per_s": workload.rate_per_s / factor}))
-    return replace(project, profiles=scaled_profiles(project.profiles, 1 / factor))
+    match law:
+        case "faster model":
+            member = rng.choice(["large", rng.choice(project.cascade.members)])
+            faster = scaled_profiles(project.profiles, 1 / factor).profiles
+            both = zip(project.profiles.profiles, faster, strict=True)
+            profiles = tuple(new if old.member == member else old for old, new in both)
+            return project, replace(project, profiles=Profiles(profiles=profiles))
+        case "lower load":
+            return project, _with_workload(project, rate_per_s=workload.rate_per_s / factor)
+        case "lower price":
+            offer = offers[rng.integers(len(offers))]
+            return project, _with_offer(project, offer, usd_per_hour=offer.usd_per_hour / factor)
+        case "looser SLO":
+            return project, _with_workload(project, latency_s=factor * workload.latency_s)
+        case "one more type":
+            listed = [name_of(offer) for offer in offers]
+            added = str(rng.choice([name for name in (*CPU_TYPES, *GPU_TYPES) if name not in listed]))
+            return project, replace(project, prices=Prices(offers=(*offers, *coe.machines([added]).offers)))
+        case "twice the load":
+            unlimited = _without_limits(project)
+            return unlimited, _with_workload(unlimited, rate_per_s=2 * workload.rate_per_s)
+        case "machines: aws":
+            return project, replace(project, prices=coe.machines(["aws"]))
+        case "higher quota":
+            offer = min(offers, key=lambda offer: (offer.paid, not offer.accelerators_per_node, offer.usd_per_hour))
+            return _with_offer(project, offer, quota=1 + seed % 3), _with_offer(project, offer, quota=4 + seed % 7)
+        case "one more model":
+            smaller = scaled_profiles(project.profiles, rng.uniform(0.1, 0.6)).profiles
+            extra = (p.model_copy(update={"member": EXTRA_MODEL}) for p in smaller if p.member == "large")
+            return project, replace(project, profiles=Profiles(profiles=(*project.profiles.profiles, *extra)))
+    raise ValueError(f"unknown edit: {law}")
+
+
+def _with_workload(project: SmallProject, **changes: float) -> SmallProject:
+    return replace(project, workload=project.workload.model_copy(update=changes))
+
+
+def _with_offer(project: SmallProject, changed: Offer, **changes: float) -> SmallProject:
+    offers = (offer.model_copy(update=changes) if offer is changed else offer for offer in project.prices.offers)
+    return replace(project, prices=Prices(offers=tuple(offers)))
+
+
+def _without_limits(project: SmallProject) -> SmallProject:
+    """Return the project without quotas and paid nodes."""
+    rented = (offer for offer in project.prices.offers if not offer.paid)
+    offers = tuple(offer.model_copy(update={"quota": None, "family_quotas": ()}) for offer in rented)
+    return project if offers == project.prices.offers else replace(project, prices=Prices(offers=offers))
 
 
 if __name__ == "__main__":

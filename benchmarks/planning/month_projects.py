@@ -10,6 +10,7 @@ from pathlib import Path
 
 import numpy as np
 
+from benchmarks.planning.hard_projects import FIRST_HARD_SEED, draw_project
 from benchmarks.planning.small_projects import SmallProject, small_project
 from coe.cost.instance_types import as_spot
 from coe.cost.paid_capacity import named_by_market
@@ -32,12 +33,13 @@ def add_month_arguments(parser: argparse.ArgumentParser) -> None:
     parser.add_argument("--traces", type=Path, nargs="+", default=[], help="files for a quarter of the months' loads")
 
 
-def month_project(seed: int, traces: Sequence[Path] = ()) -> SmallProject:
-    """Return a small project with a varying load. The seeds take turns among `MARKETS`."""
-    project = small_project(seed)
+def month_project(seed: int, traces: Sequence[Path] = (), profiles_file: Path | None = None) -> SmallProject:
+    """Return a project with a varying load. The seeds take turns among `MARKETS`."""
+    is_hard = seed >= FIRST_HARD_SEED
+    project = draw_project(seed, profiles_file) if is_hard else small_project(seed)
     rng = np.random.default_rng([seed, 4])
 
-    peak_per_s = 2 * project.workload.rate_per_s
+    peak_per_s = project.workload.rate_per_s * (1 if is_hard else 2)
     load = LoadCurve.daily(peak_per_s / rng.uniform(2, 6), peak_per_s)
     if rng.random() < TRACE_SHARE and traces:
         path = traces[seed % len(traces)]

@@ -1,7 +1,7 @@
 """Try to beat the planner with a plain search that knows nothing of its integer program or its latency bound.
 
     python -m benchmarks.planning.opponent [--projects 200] [--first-seed 5000] [--months] [--traces FILE] [--json OUT]
-        [--results FILE] [--minutes 5]
+        [--results FILE] [--minutes 5] [--profiles FILE]
 
 For each seeded project, the opponent enumerates the largest fleets whose invoice is over 5% below the plan's. On each,
 it draws a cascade, devices, shares and batch sizes at random, packs the replicas that the target utilization requires,
@@ -9,8 +9,8 @@ and spends the spare room on more replicas. Only the simulator judges, with the 
 timings. A third of the projects have servers with four or eight GPUs and need several routers. Half of the others have
 an SLO within twice the fastest possible. If `coe` finds no plan, the opponent may spend `BUDGET_WITHOUT_PLAN`.
 
-From seed 20,000 on, projects also have family quotas, odd memory sizes and links. With `--results`, a run continues
-where the last one stopped.
+From seed 20,000 on, projects also have family quotas, odd memory sizes and links. From 30,000 on, they are those of
+`hard_projects`. With `--results`, a run continues where the last one stopped.
 
 As a control, the opponent also gets a budget of the plan's own cost. A weak search would rarely match it.
 
@@ -22,7 +22,6 @@ from __future__ import annotations
 
 import argparse
 import itertools
-import json
 import math
 import random
 import time
@@ -33,8 +32,10 @@ from pathlib import Path
 from typing import Any
 
 from benchmarks.figures import publish
+from benchmarks.planning.hard_projects import add_profiles_argument, draw_project
 from benchmarks.planning.month_projects import add_month_arguments, month_plan, month_project, month_usd
-from benchmarks.planning.small_projects import SmallProject, benchmark_project
+from benchmarks.planning.resumable import add_resume_arguments, run_seeds
+from benchmarks.planning.small_projects import SmallProject
 from coe.cli.console import quiet_solver
 from coe.cost.capacity import holds_gpu_process, replica_gib, routers_needed, service_s
 from coe.cost.node_room import head_gib, usable_gib
@@ -111,8 +112,8 @@ def main() -> None:
     parser.add_argument("--projects", type=int, default=200)
     parser.add_argument("--first-seed", type=int, default=5000)
     parser.add_argument("--json", metavar="OUT")
-    parser.add_argument("--results", type=Path, help="a file that keeps each fixed fleet's result, for resuming")
-    parser.add_argument("--minutes", type=float, default=math.inf, help="start no further fixed fleet after this time")
+    add_resume_arguments(parser)
+    add_profiles_argument(parser)
     add_month_arguments(parser)
     args = parser.parse_args()
     if args.months:
@@ -120,7 +121,7 @@ def main() -> None:
         return
 
     counts: Counter[str] = Counter()
-    for row in contest_fleets(args):
+    for row in run_seeds(lambda seed: contest(seed, args.profiles), args):
         counts["projects"] += 1
         counts["no plan"] += row["usd_per_hour"] is None
         counts.update({key: int(row[key]) for key in ("opponent wins", "sized by simulation", "control: matches")})
@@ -129,27 +130,10 @@ def main() -> None:
     publish("opponent", [counts], args.json)
 
 
-def contest_fleets(args: argparse.Namespace) -> Iterator[dict[str, Any]]:
-    """Yield each seed's result. Those in `--results` are reused, and no other starts after `--minutes`."""
-    lines = args.results.read_text().splitlines() if args.results and args.results.exists() else []
-    stored = {row["seed"]: row for row in map(json.loads, lines)}
-    deadline_s = time.monotonic() + 60 * args.minutes
-
-    for seed in range(args.first_seed, args.first_seed + args.projects):
-        if seed in stored:
-            yield stored[seed]
-        elif time.monotonic() < deadline_s:
-            row = contest(seed)
-            if args.results:
-                with args.results.open("a") as file:
-                    print(json.dumps(row), file=file)
-            yield row
-
-
-def contest(seed: int) -> dict[str, Any]:
+def contest(seed: int, profiles: Path | None = None) -> dict[str, Any]:
     """Plan one project, and let the opponent try to beat the plan and to match it."""
     start_s = time.process_time()
-    project = benchmark_project(seed)
+    project = draw_project(seed, profiles)
     with quiet_solver():
         best = cheapest_fleet(project.request).best
 
@@ -173,7 +157,7 @@ def contest_months(args: argparse.Namespace) -> Counter[str]:
     """Count the autoscaled projects on which a `placement` beats the plan."""
     counts: Counter[str] = Counter({"projects": args.projects, "no plan": 0, "opponent wins": 0})
     for seed in range(args.first_seed, args.first_seed + args.projects):
-        project = month_project(seed, args.traces)
+        project = month_project(seed, args.traces, args.profiles)
         plan = month_plan(project)
         if plan is None:
             counts["no plan"] += 1
@@ -206,9 +190,10 @@ def draw_pins(project: SmallProject, plan: Plan, rng: random.Random) -> Pins:
         planned = next(placement for placement in plan.placements if placement.member == member)
         on_vcpus = member != "large" and (rng.random() < 0.5 or not project.profiles.find(member, "T4"))
         node_types = [offer.node_type for offer in project.prices.offers if on_vcpus or offer.accelerators_per_node]
+        node_types = node_types or [planned.node_type]
         chosen = rng.choice([node_types, rng.sample(node_types, 1)])
 
-        largest = project.profiles.profiles[0].timings[-1].batch_size
+        largest = largest_batch_size(project, member)
         batch_size = rng.choice([None, min(largest, math.ceil(planned.batch_size * 2 ** rng.uniform(-2, 2)))])
         share = rng.choice([None, None, 1.0, 0.5, 0.25])
         has_count = share is not None and rng.random() < 0.25
@@ -243,7 +228,9 @@ def template_plan(project: SmallProject, cascade: Cascade) -> Plan:
     """Return a plan with a cascade's reach and routers, whose placements are to be replaced."""
     unlimited = (offer.model_copy(update={"family_quotas": (), "site": ""}) for offer in project.prices.offers)
     request = project.request.for_cascades(cascade).with_workload(latency_s=1e6)
-    request = replace(request, prices=Prices(offers=tuple(unlimited)), effort=Effort.BOUND)
+    request = replace(
+        request, prices=Prices(offers=tuple(unlimited)), effort=Effort.ROUGH if len(cascade.tiers) > 2 else Effort.BOUND
+    )
     plan = build_plan(cheapest_fleet(request).best, request)
     return plan.model_copy(update={"workload": project.workload, "offers": project.prices.offers})
 
@@ -251,8 +238,6 @@ def template_plan(project: SmallProject, cascade: Cascade) -> Plan:
 def plausible_plans(project: SmallProject, templates: list[Plan], fleet: Fleet, rng: random.Random) -> Iterator[Plan]:
     """Yield distinct random plans on a fleet, without those that are too slow for one query or overload the routers."""
     workload = project.workload
-    error_factor = project.profiles.profiles[0].error_factor or 1.0
-
     at_ingress = [offer for offer in fleet if not offer.site]
 
     seen = set()
@@ -263,11 +248,13 @@ def plausible_plans(project: SmallProject, templates: list[Plan], fleet: Fleet, 
             continue
         seen.add(placements)
 
+        profiles = {p: project.profiles.find(p.member, template.device(p).accelerator) for p in placements}
+        slow_s = {p: p.expected_busy_s * (profile.error_factor or 1.0) for p, profile in profiles.items()}
         tiers = template.cascade.tiers
-        alone_s = sum(max(p.expected_busy_s for p in placements if p.member in tier.members) for tier in tiers)
+        alone_s = sum(max(slow_s[p] for p in placements if p.member in tier.members) for tier in tiers)
         sizes = {placement.member: placement.batch_size for placement in placements}
         loads = [(workload.rate_per_s * template.stats.calls[member], size) for member, size in sizes.items()]
-        if error_factor * alone_s <= workload.latency_s and routers_needed(workload, loads) <= template.router.replicas:
+        if alone_s <= workload.latency_s and routers_needed(workload, loads) <= template.router.replicas:
             plan = template.model_copy(update={"placements": placements})
             if not beyond_compiled(plan, project.profiles):
                 yield plan
@@ -368,10 +355,10 @@ def draw_layout(
     """Return random placements that fit on a fleet within the target utilization, or None if the draw does not."""
     router_vcpus = template.router.replicas * (template.router.vcpus or 1)
     rooms = empty_rooms(fleet, router, router_vcpus)
-    largest = project.profiles.profiles[0].timings[-1].batch_size
     placements = []
 
     for tier in template.cascade.tiers:
+        largest = max(largest_batch_size(project, member) for member in tier.members)
         batch_size = rng.choice([1, rng.randint(1, 4), rng.randint(1, 8), rng.randint(1, largest), largest])
         for member in tier.members:
             load_per_s = project.workload.rate_per_s * template.stats.calls[member]
@@ -384,6 +371,11 @@ def draw_layout(
                 return None
             placements += drawn
     return tuple(placements)
+
+
+def largest_batch_size(project: SmallProject, member: str) -> int:
+    """Return the largest batch size at which a model was timed on any device."""
+    return max(profile.timings[-1].batch_size for profile in project.profiles.profiles if profile.member == member)
 
 
 def draw_member(
@@ -401,7 +393,7 @@ def draw_member(
         profile = project.profiles.find(member, room.device)
         share = rng.choice(GPU_SHARES if room.gpus else VCPU_SHARES)
         is_deployed_there = any(placement.node_type == room.offer.node_type for placement in throughput)
-        if profile is None or room.free < share or is_deployed_there:
+        if profile is None or batch_size > profile.timings[-1].batch_size or room.free < share or is_deployed_there:
             continue
 
         batch_s = service_s(profile, batch_size) / share

@@ -1,0 +1,67 @@
+"""Replicas are counted, rated and tuned at the same batch size, and get the routers for it."""
+
+import pytest
+
+from benchmarks.planning.hard_projects import draw_project, timed_project
+from coe.planner import wider_search
+from coe.planner.batch_sizes import column_at, column_series
+from coe.planner.candidates import build_candidate, is_valid_without_slo
+from coe.scheduler.fleet import cheapest_fleet
+from coe.scheduler.queueing import ReplicaType
+from coe.scheduler.sizing import ModelSizing
+
+ON_CPUS = {"large": {"core": {1: 0.08, 8: 0.6}}}
+
+
+@pytest.mark.parametrize(
+    "seconds",
+    [{1: 0.08, 8: 0.6}, {1: 0.08, 4: 0.08, 64: 1.0}, {1: 0.08, 4: 0.2, 16: 1.5}],
+    ids=["small gain", "flat at first", "large batches are less efficient"],
+)
+def test_replicas_are_rated_at_a_batch_size_that_the_solver_allows(seconds):
+    project = timed_project({"large": {"core": seconds}}, ["aws/c7i.2xlarge"], 400, 0.2)
+    problem = build_candidate(project.cascade, project.request).problem
+    columns = next(columns for series, columns in column_series(problem.columns).items() if series.share == 1)
+    kind = ReplicaType(tuple(columns))
+    sizing = ModelSizing(problem, rate_per_s=400, budget_s=0.2, late_share=0.01)
+
+    def allowed_sizes(replicas):
+        sizes = range(1, max(seconds) + 1)
+        return [size for size in sizes if replicas * problem.capacity_per_s(column_at(columns, size)) >= 400 - 1e-6]
+
+    room = ((kind, 1000),)
+    fewest = sizing.fewest_replicas(room)
+    assert allowed_sizes(fewest)
+    assert not allowed_sizes(fewest - 1)
+
+    for replicas in sizing.replica_counts(room, fewest):
+        allotment = sizing.allotment(((kind, replicas),))
+        assert allotment.estimate.batch_size >= allotment.min_batch_size == allowed_sizes(replicas)[0]
+
+
+@pytest.mark.slow
+def test_a_large_cpu_fleet_takes_more_replicas_instead_of_slower_batches():
+    low, high = (timed_project(ON_CPUS, ["aws/c7i.2xlarge"], rate, 0.16) for rate in (200, 800))
+
+    assert high.invoice_usd_per_hour() <= 4 * low.invoice_usd_per_hour() < float("inf")
+
+
+@pytest.mark.slow
+def test_small_batches_get_the_routers_that_they_need():
+    project = timed_project({"large": {"T4": {1: 0.01, 64: 0.6}}}, ["aws/g4dn.xlarge"], 2200, 0.02)
+    best = cheapest_fleet(project.request).best
+
+    assert best.problem.router_replicas > build_candidate(project.cascade, project.request).problem.router_replicas
+    assert is_valid_without_slo(best)
+
+
+@pytest.mark.slow
+def test_the_solver_leaves_the_batch_sizes_of_four_tiers_to_the_fleet_search(monkeypatch):
+    project = draw_project(30_002)
+    request = project.request.for_cascades(project.cascade).with_workload(latency_s=0.5)
+    monkeypatch.setattr(wider_search, "_solve_any_batch_size", lambda *_: pytest.fail("the solver refined batch sizes"))
+
+    fleet = cheapest_fleet(request)
+
+    assert len(fleet.best.problem.path) == 4
+    assert 0 < fleet.solver.bound_usd_per_hour <= fleet.solver.usd_per_hour
