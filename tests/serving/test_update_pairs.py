@@ -13,7 +13,7 @@ from tests.stock_cluster import START_NODE, stock_cluster
 pytestmark = [pytest.mark.serving, pytest.mark.long]
 
 SEEDS = (21, 117, 129, 143, 165, 179, 203, 379, 397, 417)
-"""The first pairs with up to three nodes and five replicas that hang in the model if Ray Serve gets them in one step."""
+"""The first pairs of up to three nodes and five replicas that hang in the model if they are submitted in one step."""
 
 
 def test_ray_agrees_with_the_model():
