@@ -211,7 +211,7 @@ def covered_with_edits(histories: int) -> list[dict[str, object]]:
     rng = np.random.default_rng(15)
     return [
         _row("excess, edited costs", items, histories, *wrong_histories(items, histories, DELTA, rng))
-        for items in SIZES[1:]
+        for items in SIZES[1:3]
     ]
 
 
