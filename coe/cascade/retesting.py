@@ -17,7 +17,7 @@ from scipy.special import ndtri
 from coe.cascade.candidates import expected_certified_cost, min_safety_margin
 from coe.cascade.certify import initial_levels
 from coe.cascade.guarantee import Guarantee, attempt_fingerprint
-from coe.types import Cascade, Front, FrontPoint, Looks
+from coe.types import Cascade, Front, FrontPoint, Looks, Tier
 from coe.types.tables import PredictionTable
 
 MIN_SAVING = 0.05
@@ -129,7 +129,7 @@ def united_results(results: Sequence[tuple[Front, Sequence[Cascade]]], current: 
     # The reference model's entry explains a failure, so it comes from a successful test, or else from the latest.
     successful = [(front, passed) for front, passed in results if front.is_for_budget or len(passed) > 1]
 
-    certified = {}
+    certified: dict[tuple[Tier, ...], Cascade] = {}
     costs = {reference.cascade.tiers: reference.cost_per_1k}
     for front, passed in successful or results[-1:]:
         for point in repriced_points(front, current.unit_cost):

@@ -80,7 +80,7 @@ def _devices_of(model: str, plan: Plan) -> set[str]:
 def _option(model: str, device: str, offers: Sequence[Offer], plan: Plan, request: PlanRequest) -> PlacementOption:
     """Price a model's calls with the planner's own columns, or find what keeps it off these instance types."""
     option = PlacementOption(model, device, is_planned=device in _devices_of(model, plan))
-    workload = plan.workload
+    workload = request.workload
 
     available = [offer for offer in offers if offer.max_nodes != 0]
     timed = [(offer, profile) for offer in available if (profile := request.profiles.find(model, offer.accelerator))]
