@@ -181,6 +181,8 @@ def write_project(folder: Path, seed: int) -> Settings:
         settings["placement"] = {"large": {"machine": cpu_type, "replicas": replicas, "share": 1}}
 
     shape = draw.choice(("constant", "daily", "trace"))
+    if seed >= FIRST_WITH_LIMITS and kind == "one model":
+        shape = "constant"  # A varying load favors small nodes, and then no limit is at risk.
     settings["promise"] |= {"p99": draw.choice(("1 s", "2 s")), "load": _load(shape, peak_per_s, folder)}
     if shape != "constant" and draw.random() < 0.8:
         settings["service"]["scaling"] = True
