@@ -37,6 +37,7 @@ Explanations:
     infeasibility       why there is no plan, and the nearest changes that allow one
     sensitivity         what each constraint costs, and the cost at other loads
     saving_steps        the sources of the saving
+    placement_options   the price of each model on each GPU type
     owned_fleet         the free GPUs and the highest load of servers that are paid for anyway
     trade_offs          the rent and the accuracy of a few other cascades
     what_if, diff       changes to the inputs, and the differences between two plans
