@@ -496,7 +496,9 @@ def _without_claim(router: Deployment) -> Deployment:
 def _replica_bounds(deployment: Deployment) -> Bounds:
     if (scaling := autoscaling_config(deployment)) is not None:
         return Bounds(scaling.min_replicas, scaling.max_replicas)
-    return Bounds(deployment.num_replicas, deployment.num_replicas)
+
+    replicas = int(deployment.num_replicas or 0)
+    return Bounds(replicas, replicas)
 
 
 def _node_type(deployment: str, demand: Demand) -> str:
