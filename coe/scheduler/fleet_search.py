@@ -221,6 +221,11 @@ class FleetSearch:
         if not changed:
             return True
 
+        # A miss far beyond the estimate may be due to any model, such as a fast one with too few calls in flight.
+        estimated_s = sum(allotment.estimate.latency_s for allotment in missed.values())
+        if missed_s > _ESTIMATE_ERROR * max(estimated_s, self._problem.latency_s):
+            return False
+
         # A model with other replicas may also stop waiting for its batches to fill.
         gains_s = [missed[member].estimate.latency_s - layout[member].estimate.latency_s for member in changed]
         waited = any(missed[member].min_batch_size > 1 for member in changed)

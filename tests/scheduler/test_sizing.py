@@ -47,6 +47,14 @@ def test_a_large_cpu_fleet_takes_more_replicas_instead_of_slower_batches():
 
 
 @pytest.mark.slow
+def test_an_overloaded_small_model_does_not_rule_out_the_replicas_of_the_large_one():
+    request = draw_project(40_000).request
+    doubled = request.at_load(2 * request.workload.rate_per_s)
+
+    assert cheapest_fleet(doubled).best.usd_per_hour <= 2 * cheapest_fleet(request).best.usd_per_hour + 1e-6
+
+
+@pytest.mark.slow
 def test_small_batches_get_the_routers_that_they_need():
     project = timed_project({"large": {"T4": {1: 0.01, 64: 0.6}}}, ["aws/g4dn.xlarge"], 2200, 0.02)
     best = cheapest_fleet(project.request).best
