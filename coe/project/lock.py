@@ -94,7 +94,7 @@ def _acquire(key: tuple[int, Path]) -> LockState:
             return LockState.UNAVAILABLE
 
         try:
-            mode = folder.stat().st_mode & 0o660  # whoever may write to the folder may lock it
+            mode = 0o600 | folder.stat().st_mode & 0o060  # whoever may write to the folder may lock it
             lock = FileLock(folder / LOCK, mode=mode, thread_local=False)
             lock.acquire(blocking=False)
             _locks[key] = lock

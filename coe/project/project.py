@@ -71,6 +71,9 @@ class Project(ClassifierProject):
     400.0
     """
 
+    has_data = True
+    """Always true. It remains for programs of release 0.9.0."""
+
     def __init__(
         self,
         folder: str | Path = ".",

@@ -21,6 +21,7 @@ from coe.project.classifiers.stages.embeddings import delete_other_embeddings
 from coe.project.draft import DraftCache, settle_draft
 from coe.project.folder import locked
 from coe.project.layout import HISTORY_FILE, LAST_EXPORT
+from coe.project.lock import LockState, try_lock
 from coe.project.rounds import Rounds, SampleTest, read_rounds
 from coe.types.billing import DAY_S
 from docs import store_table
@@ -203,3 +204,11 @@ def test_records_of_rounds_merge_in_any_order(first, second, third):
     assert merged == second.merged(first) == merged.merged(first) == merged.merged(merged)
     assert merged.merged(third) == first.merged(second.merged(third))
     assert set(merged.tests) == {*first.tests, *second.tests}
+
+
+def test_root_can_lock_a_folder_without_write_permission(tmp_path):
+    folder = tmp_path / "read-only"
+    folder.mkdir(mode=0o500)
+
+    with try_lock(folder) as state:
+        assert state is (LockState.ACQUIRED if os.access(folder, os.W_OK) else LockState.UNAVAILABLE)
