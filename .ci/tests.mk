@@ -1,6 +1,6 @@
 # The tests beyond `make test`, and their environments. CONTRIBUTING.md explains the tiers.
 
-.PHONY: test-fast test-slow test-long test-smoke test-all test-journeys test-upgrade test-faults test-gpu test-kubernetes test-focus test-timm test-newest newest coverage
+.PHONY: test-fast test-slow test-long test-smoke test-all test-journeys test-upgrade test-faults test-life test-gpu test-kubernetes test-focus test-timm test-newest newest coverage
 
 # The name of `make test` up to 0.3.0.
 test-fast: test
@@ -27,6 +27,10 @@ test-upgrade: setup
 # The names of these files keep them out of the other targets. The tests disturb each other, so they run in one process.
 test-faults: setup
 	$(BIN)/pytest -v -s tests/faults/on_*.py tests/faults/soak.py
+
+# Random histories of a project's commands. HISTORIES=100 runs fewer than 1,000.
+test-life: setup
+	$(BIN)/pytest -n $(JOBS) --dist=load -rP tests/life/many_histories.py
 
 # On a machine with a GPU, a separate environment holds the same CUDA builds that the cluster files install.
 GPU_VENV = $(if $(shell nvidia-smi -L 2> /dev/null | grep ^GPU),.venv-gpu,.venv)

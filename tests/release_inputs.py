@@ -20,6 +20,7 @@ TEST_FILES = {
     "test-upgrade": (".ci/upgrade/*.py", ""),
     "test-newest": ("tests/*.py", r"(from|import) ray\b|mark\.serving|fleet_cluster|ray_session"),
     "test-long": ("tests/*.py", r"mark\.long\b"),
+    "test-life": ("tests/life/many_histories.py", ""),
     "test-faults": ("tests/faults/*.py", ""),
 }
 """Target -> the files that it runs: a pattern for their paths, and a regular expression for their text."""
