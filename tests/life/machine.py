@@ -100,6 +100,8 @@ class Life(RuleBasedStateMachine):
     def start(self, has_student: bool, is_retrained: bool, has_history: bool, has_clone: bool) -> None:
         """Begin well into a life, since a history is too short to get there often."""
         self.clones = [Clone(self.world.start(has_student=has_student, is_retrained=is_retrained))]
+        self.attempts.clear()  # the start is built once, so only the first history would see its round
+
         if not has_history:
             self.edit(0, "no history")
         if has_clone:

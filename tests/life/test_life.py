@@ -6,6 +6,7 @@ import pytest
 
 import coe
 from coe.project import lock
+from coe.project.classifiers.live import retraining
 from coe.project.retention import PrivateRows
 from tests.life.machine import ROUND, Life, explore
 from tests.life.world import before_each_write, replace_tree
@@ -19,6 +20,12 @@ def life(world):
     life.start(has_student=False, is_retrained=False, has_history=True, has_clone=False)
     yield life
     life.teardown()
+
+
+@pytest.fixture
+def _every_round_wins(monkeypatch):
+    """On so few rows, chance decides whether a new student is cheaper."""
+    monkeypatch.setattr(retraining, "reason_to_replace", lambda *_: "cheaper")
 
 
 def test_random_histories(world, monkeypatch):
@@ -54,6 +61,7 @@ def test_clones_without_a_history_share_the_budget_of_a_sample(life):
 
 
 @pytest.mark.long
+@pytest.mark.usefixtures("_every_round_wins")
 def test_a_clone_without_rows_or_history_retrains_its_student_after_an_edit(life):
     life.start(has_student=True, is_retrained=False, has_history=True, has_clone=False)
     life.run(0, ROUND)
@@ -70,6 +78,7 @@ def test_a_clone_without_rows_or_history_retrains_its_student_after_an_edit(life
 
 
 @pytest.mark.parametrize("has_student", [False, pytest.param(True, marks=pytest.mark.long)])
+@pytest.mark.usefixtures("_every_round_wins")
 def test_a_kill_before_any_write_of_a_round_leaves_the_old_state_or_the_new(world, tmp_path, has_student):
     folder = world.start(has_student=has_student)
     patterns = ("coe.yaml", "coe-students/*/*", ".coe/looks.yaml", ".coe/predictions.npz", ".coe/*front.json")
@@ -91,11 +100,13 @@ def test_a_kill_before_any_write_of_a_round_leaves_the_old_state_or_the_new(worl
 @pytest.mark.parametrize(
     ("owner", "name", "first_seed", "symptom"),
     [
-        pytest.param(lock, "FileLock", 100, r"the data is lost|\.coe/(recent|draft)|\.draft", id="lock"),
+        pytest.param(lock, "FileLock", 236, r"the data is lost|\.coe/(recent|draft)|\.draft", id="lock"),
         pytest.param(PrivateRows, "expire", 101, "outlives", id="expiry"),
     ],
 )
 def test_histories_fail_without_a_safeguard(world, monkeypatch, owner, name, first_seed, symptom):
+    """The first seeds are chosen to find the faults early."""
+
     def search():
         for part in range(10):
             explore(world, histories=10, steps=12, first_seed=first_seed + part)
