@@ -112,7 +112,7 @@ def test_histories_fail_without_a_safeguard(world, monkeypatch, owner, name, fir
             explore(world, histories=10, steps=12, first_seed=first_seed + part)
 
     monkeypatch.setattr(owner, name, mock.Mock())
-    monkeypatch.setattr(Life, "_assert_caches_do_not_matter", mock.Mock())  # saves time
+    monkeypatch.setattr(Life, "_assert_caches_do_not_matter", lambda *_: None)  # saves time
 
     with pytest.raises(AssertionError, match=symptom) as failure:
         search()
