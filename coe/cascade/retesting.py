@@ -77,7 +77,7 @@ def fronts_to_certify(
 
 def _expected_cost(fronts: Mapping[str, Front], looks: Looks, costs: UnitCosts, fallback: float) -> float:
     """Forecast the cost of the cheapest cascade that some attempts certify together."""
-    points = []
+    points: list[tuple[float, float]] = []
     for attempt, front in fronts.items():
         scores = _pass_scores(front, front.delta * looks.part(attempt))
         points += zip(scores, (point.cost_per_1k for point in repriced_points(front, costs)), strict=True)

@@ -13,7 +13,6 @@ import logging
 import os
 import time
 from collections.abc import Mapping
-from functools import cached_property
 from typing import Any
 
 import numpy as np
@@ -30,7 +29,7 @@ from coe.serving.gpu_packing import GpuPacking
 from coe.serving.http.frontend import Frontend
 from coe.serving.http.metrics import merged
 from coe.serving.http.protocol import Service
-from coe.serving.http.v2.rpc import V2Methods, V2Rpc
+from coe.serving.http.v2.rpc import V2Methods
 from coe.serving.live_totals import Told
 from coe.serving.logs import write_to_serves_log
 from coe.serving.router_config import LiveConfig, RouterSettings, check_live_change
@@ -289,6 +288,7 @@ class Router(BoundRouter, V2Methods):
         """Build this replica's web application. Ray Serve calls this method at startup."""
         return self._frontend.install_ingress(self._submit)
 
-    @cached_property
-    def _rpc(self) -> V2Rpc:
-        return self._frontend.rpc
+    def _build_frontend(self) -> Frontend:
+        frontend = super()._build_frontend()
+        self._rpc = frontend.rpc
+        return frontend
