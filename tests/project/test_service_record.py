@@ -101,6 +101,7 @@ def test_a_release_that_ray_serve_deploys_later_is_recorded_only_if_it_runs(shop
     change_models(shop)
     cluster.failure = coe.Unavailable("small does not start")
     cluster.serve_deploy(with_notes(shop, "broken"))
+    assert attempt(shop, "up", *ADDRESS).exit_code == 1
     assert (shop / ".coe/served-plan.yaml").read_text() == served
 
     cluster.failure = None

@@ -186,8 +186,7 @@ class Deployment:
 
     def finish(self, application: str) -> None:
         """Verify the service, which now runs the plan, and make that the current release."""
-        self._record_files()
-        remember(self._project.cache, self._plan)  # it is billed even if it fails the test
+        self._record_plan()  # it is billed even if it fails the test
         verify(self.packaged, application, self._notify)
 
         with _checking(self._entrance, self._notify):
@@ -200,7 +199,7 @@ class Deployment:
 
     def hand_over(self) -> None:
         """Leave the plan to Ray Serve. It becomes a release when a command finds it running."""
-        self._record_files()
+        self._record_plan()  # scripts read `served-plan.yaml` after `serve deploy`
 
         with _checking(self._entrance, self._notify):
             self._share_release()
@@ -219,7 +218,8 @@ class Deployment:
             # Python callers get no notes, but must learn of this.
             log.warning("this brings back the models of %s, which a rollback has undone", undone)
 
-    def _record_files(self) -> None:
+    def _record_plan(self) -> None:
+        remember(self._project.cache, self._plan)
         if self._restored is None:
             record_files(self._project, self._plan)
 
@@ -253,14 +253,13 @@ def _settle_submission(project: ProjectFolder, entrance: Entrance, notify: Notif
     if entrance.awaits_ray_serve:
         wait_for_outcome(project.name, notify)
 
-    plan = find_ready_plan(submission.plan)
-    if plan is None:
-        write_history(project.cache, history.changed(submission=None))
+    if find_ready_plan(submission.plan) is not None:
+        _record_release(project, history, submission.release, submission.plan, lambda _: None)
         return
 
-    if has_file_record(project, plan):  # it was deployed from this folder
-        remember(project.cache, plan)
-    _record_release(project, history, submission.release, submission.plan, lambda _: None)
+    write_history(project.cache, history.changed(submission=None))
+    if (served := served_plan(project)) is not None and has_file_record(project, served):
+        remember(project.cache, served)
 
 
 def _record_release(
