@@ -9,6 +9,7 @@ from pathlib import Path
 import pytest
 
 from coe.gateway.routes.proof import Status
+from coe.types.billing import DAY_S
 from tests.browser import Look, Seen, browser
 from tests.gateway.gateway_case import DEAR_USD, Case, served, wait_until
 from tests.gateway.tenants_case import tenants
@@ -139,8 +140,9 @@ def test_much_fits_every_width_and_names_from_outside_stay_text(look: Look) -> N
         case.settle()
         bill, now_s = case.route.state.bill, time.time()
         for number in range(30):
-            bill.add_forwarded(DEAR_USD, now_s - 60 * number, client=f"shop · <i>team</i> {number}")
-            bill.add_forwarded(DEAR_USD, now_s - 60 * number, client="مبيعات")
+            at_s = now_s - min(60 * number, now_s % DAY_S)  # yesterday may be in another month
+            bill.add_forwarded(DEAR_USD, at_s, client=f"shop · <i>team</i> {number}")
+            bill.add_forwarded(DEAR_USD, at_s, client="مبيعات")
         for width in (1440, 390):
             seen = look(case.url, width=width, until=SHOWS)
             assert is_whole(seen)

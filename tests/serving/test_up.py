@@ -70,6 +70,7 @@ def test_machines_that_the_cluster_lacks_are_named(
 ) -> None:
     write_quick_starter(tmp_path)
     monkeypatch.setattr(coe.Project, "plan", lambda _: aws_plan())
+    monkeypatch.setattr(coe.Project, "served_audits", lambda _: None)  # that plan has other models
     with pytest.raises(
         Unavailable, match=r"is missing nodes that the plan needs: .*g5.xlarge.*coe plan --write cluster"
     ):
