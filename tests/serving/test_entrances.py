@@ -15,7 +15,7 @@ from coe.cluster.labels import NODE_TYPE_LABEL
 from coe.deploy.local_cluster import free_port
 from tests.stock_cluster import BIN, HTTP_OPTIONS, StockCluster, stock_cluster
 
-pytestmark = [pytest.mark.serving, pytest.mark.slow]
+pytestmark = [pytest.mark.serving, pytest.mark.long]
 
 MODEL = """\
 import numpy as np
@@ -102,9 +102,7 @@ def bind(cluster, folder, _name, _port):
     cluster.output("python", "-c", APPLICATION, cwd=folder)
 
 
-@pytest.mark.parametrize(
-    "deploy", [serve_run, *(pytest.param(other, marks=pytest.mark.long) for other in (coe_up, serve_deploy, bind))]
-)
+@pytest.mark.parametrize("deploy", [serve_run, coe_up, serve_deploy, bind])
 def test_deploy_redeploy_update_and_rollback(cluster, port, tmp_path, request, deploy):
     request.addfinalizer(cluster.shut_down_serve)
     name = deploy.__name__
@@ -142,7 +140,6 @@ def test_deploy_redeploy_update_and_rollback(cluster, port, tmp_path, request, d
     assert "leaves it running" in " ".join(cluster.run("coe", "down", cwd=first).stderr.split())
 
 
-@pytest.mark.long
 def test_the_lock_of_a_killed_deployment_is_released(cluster):
     script = (
         "import ray, sys; from coe.deploy.head_folder import head_folder; ray.init()\n"
@@ -159,7 +156,6 @@ def test_the_lock_of_a_killed_deployment_is_released(cluster):
             assert "locked\n" in second.stdout
 
 
-@pytest.mark.long
 def test_commands_find_a_serve_run_that_has_started_its_own_ray(tmp_path, monkeypatch):
     folder = write_project(tmp_path / "shop", "shop", free_port())
     monkeypatch.setenv("HOME", str(tmp_path))

@@ -204,6 +204,7 @@ def test_shadow_mode_counts_the_changed_answers_of_all_routers(tmp_path: Path) -
 
 
 @pytest.mark.serving
+@pytest.mark.long
 def test_a_busy_router_gets_a_second_one_on_a_cluster(ports: ServePorts, deployed: Deployed) -> None:
     with (
         deployed(config_with_two_routers()),

@@ -122,6 +122,7 @@ def typed(folder: Path, *command: str) -> str:
     return " ".join(done.stdout.split())
 
 
+@pytest.mark.long
 def test_hosted_classifiers_on_a_cluster_are_billed_from_its_own_ledger(
     fleet_cluster: ClusterState, ports: ServePorts, tmp_path: Path
 ) -> None:
