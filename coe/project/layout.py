@@ -17,6 +17,7 @@ LOCK = "lock"
 LOCK_HOLDER = "lock.json"
 DRAFT = "draft"
 ROUNDS = "rounds.json"
+LAST_PIN = "last-pin.json"
 EMBEDDINGS = "embeddings"
 EMBEDDED_DATA = "embedded-data.json"
 EXPORTS = "recent"
@@ -119,7 +120,8 @@ ENTRIES = (
         "The deployed plans, and hashes of their files",
         "Reports may lack their plans",
     ),
-    StoreEntry(("releases/",), "record", "The kept [releases](rollback.md)", "You may be unable to roll back"),
+    StoreEntry(("releases/",), "record", "The kept [releases](rollback.md)", "A pin ends, and a rollback may fail"),
+    StoreEntry((LAST_PIN,), "record", "The time of the last pin", "Deleting `releases/` does not end the pin"),
     StoreEntry(
         ("observations.json", "ledger-load.json"),
         "record",

@@ -69,6 +69,20 @@ def test_a_clone_rolls_back_and_every_other_clone_keeps_the_pin(shop, cluster, c
         assert "is pinned to release 2" in caplog.text
 
 
+def test_deleting_the_releases_ends_the_pin_as_in_0_9_but_no_later_one(shop, cluster, clone):
+    release_notes(shop, "bad")
+    up(shop, "--rollback")
+
+    shutil.rmtree(shop / ".coe/releases")
+    up(shop)
+    assert served_notes(cluster) == "bad"
+
+    up(clone(shop), "--rollback")
+    shutil.rmtree(shop / ".coe/releases")
+    up(shop)
+    assert served_notes(cluster) is None
+
+
 def test_serve_run_deploys_despite_a_pin_which_stays_and_says_so(shop, cluster, clone, caplog):
     release_notes(shop, "bad")
     up(shop, "--rollback")

@@ -28,13 +28,14 @@ from coe.project.classifiers.shared_results import (
 )
 from coe.project.folder import Notify, ProjectFolder, locked
 from coe.project.history import SAMPLES, History, Release, read_history, write_history
+from coe.project.layout import LAST_PIN
 from coe.project.ledgers import read_from_store, write_to_store
 from coe.project.on_cluster import SERVED
 from coe.project.release_files import is_stored, store_file, stored_path
 from coe.project.rounds import Rounds, merge_rounds, read_rounds
 from coe.project.running import running
 from coe.storage import files
-from coe.storage.versioned import VERSION
+from coe.storage.versioned import VERSION, read_fields, write_fields
 from coe.types import FrozenModel
 
 if TYPE_CHECKING:
@@ -119,6 +120,9 @@ class SharedRecord:
         record = ServiceRecord(history=history, rounds=read_rounds(cache), results=results)
         content = record.model_dump_json().encode()
 
+        if history.pinned is not None:
+            write_fields(cache.path(LAST_PIN), {"pinned_s": history.pinned_s})
+
         self._share_files(student_files.items())
         if self._head is not None and self._on_head not in (None, record):
             with self._tolerating("written on the head node"):
@@ -147,10 +151,18 @@ class SharedRecord:
         # The services of several regions may share a store, but must not roll back to each other's releases.
         is_ours = copy is self._on_head or not history.releases or history.shares_release_with(copy.history)
         if is_ours and (merged := history.merged(copy.history)) != history:
+            if not history.releases and self._has_held_pin(merged):
+                self._notify("warning: .coe/releases was deleted, which ends the service's pin for every clone")
+                merged = merged.without_pin()
             write_history(cache, merged)
 
         merge_rounds(cache, copy.rounds)
         self.has_new_measurements |= adopt_results(cache, copy.results)
+
+    def _has_held_pin(self, history: History) -> bool:
+        """Return whether this folder once had a history's pin, which distinguishes it from a fresh clone."""
+        path = self._project.cache.path(LAST_PIN)
+        return path.exists() and read_fields(path)["pinned_s"] == history.pinned_s
 
     def _find_file(self, name: str, sha256: str) -> Path | None:
         """Return an intact copy of a file in `.coe`, after taking it from the project or the head node if necessary."""
