@@ -1,12 +1,16 @@
 # The tests beyond `make test`, and their environments. CONTRIBUTING.md explains the tiers.
 
-.PHONY: test-fast test-slow test-long test-smoke test-all test-journeys test-upgrade test-faults test-life test-gpu test-kubernetes test-focus test-timm test-newest newest coverage
+.PHONY: test-fast test-slow test-deferred test-long test-smoke test-all test-journeys test-upgrade test-faults test-life test-gpu test-kubernetes test-focus test-timm test-newest newest coverage
 
 # The name of `make test` up to 0.3.0.
 test-fast: test
 
+# QUICK=1 leaves out the tests of tests/deferred.txt.
 test-slow: setup test-smoke test-timm
-	$(BIN)/pytest -n $(JOBS) $(TIMES) -m 'slow and not smoke and not long'
+	$(BIN)/pytest -n $(JOBS) $(TIMES) -m 'slow and not smoke and not long$(if $(QUICK), and not deferred)'
+
+test-deferred: setup
+	$(BIN)/pytest -n $(JOBS) $(TIMES) -m deferred
 
 test-long: setup
 	$(BIN)/pytest -n $(JOBS) $(TIMES) -m long

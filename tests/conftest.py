@@ -18,9 +18,9 @@ import hypothesis
 import pytest
 
 pytest_plugins = [
+    "tests.resume",
     "tests.tiers",
     "tests.skips",
-    "tests.resume",
     "tests.times",
     "tests.time_limit",
     "tests.skl2onnx_support",

@@ -19,6 +19,7 @@ TEST_FILES = {
     "test-focus": ("tests/project/with_focus_validator.py", ""),
     "test-upgrade": (".ci/upgrade/*.py", ""),
     "test-newest": ("tests/*.py", r"(from|import) ray\b|mark\.serving|fleet_cluster|ray_session"),
+    "test-deferred": ("tests/*.py", r"mark\.(slow|serving|network|system)\b|\bstarter\b|ray_session"),
     "test-long": ("tests/*.py", r"mark\.long\b"),
     "test-life": ("tests/life/many_histories.py", ""),
     "test-faults": ("tests/faults/*.py", ""),

@@ -8,14 +8,17 @@ from pathlib import Path
 
 import pytest
 
+from tests.tiers import read_deferred
+
 pytestmark = pytest.mark.slow
 
 PLUGINS = ("xdist.plugin", "tests.tiers", "tests.times", "tests.time_limit")
 
 # The machine's speed is fixed, and the limit is 0.1 s, so a test fails at 0.5 s.
 CONFTEST = """
-from tests import time_limit
+from tests import tiers, time_limit
 
+tiers.read_deferred = lambda: {{"test_example.py::test_short[1]", "test_example.py::TestLong.test_alone"}}
 time_limit.LIMIT_S = 0.1
 time_limit._slowdown = lambda: {slowdown}
 
@@ -77,7 +80,7 @@ def test_short(seed):
 
 
 def run_pytest(folder, tests, *options, slowdown=1):
-    (folder / "pytest.ini").write_text("[pytest]\nmarkers =\n slow\n long\n")
+    (folder / "pytest.ini").write_text("[pytest]\nmarkers =\n slow\n long\n deferred\n")
     (folder / "conftest.py").write_text(CONFTEST.format(slowdown=slowdown))
     (folder / "test_example.py").write_text(tests)
 
@@ -110,3 +113,16 @@ def test_long_tests_stay_together_only_if_they_share_a_fixture(tmp_path):
 
     groups = set((tmp_path / "groups").read_text().splitlines())
     assert Counter(line.split()[0] for line in groups) == {"test_alone": 2, "test_shared": 2, "test_short": 1}
+
+
+def test_a_listed_case_is_deferred_unless_it_is_long(tmp_path):
+    output = run_pytest(tmp_path, LONG, "-m", "deferred", "-v")
+
+    assert "1 passed" in output
+    assert "test_short[1]" in output
+
+
+def test_every_deferred_test_exists():
+    for name in read_deferred():
+        path, _, function = name.partition("[")[0].partition("::")
+        assert f"def {function.rpartition('.')[2]}(" in (Path(__file__).parents[1] / path).read_text(), name

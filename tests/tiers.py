@@ -1,6 +1,7 @@
 """A pytest plugin that puts each test into a tier, and distributes the tests among processes.
 
 `make test` runs the tests that are not `slow`. The markers `long`, `serving`, `network` and `system` imply `slow`.
+The slow tests that `deferred.txt` lists are marked `deferred`, and CI leaves them out.
 """
 
 from __future__ import annotations
@@ -13,6 +14,9 @@ from pathlib import Path
 
 import pytest
 
+from tests.resume import name_of
+
+DEFERRED_FILE = Path(__file__).with_name("deferred.txt")
 SLOW_NEEDS = ("long", "serving", "network", "system")
 SLOW_FILE = re.compile(rf"^pytestmark = .*\bmark\.({'|'.join(('slow', *SLOW_NEEDS))})\b", re.MULTILINE)
 OWN_CERTIFICATES = {name: os.environ.get(name) for name in ("SSL_CERT_FILE", "SSL_CERT_DIR")}
@@ -31,6 +35,12 @@ def is_fast_tier(config: pytest.Config) -> bool:
     return config.option.markexpr == "not slow"
 
 
+def read_deferred() -> set[str]:
+    """Return the names of the deferred tests. A name without parameters stands for all cases of its function."""
+    lines = DEFERRED_FILE.read_text(encoding="utf-8").splitlines()
+    return {line for line in lines if line and not line.startswith("#")}
+
+
 def pytest_ignore_collect(collection_path: Path, config: pytest.Config) -> bool | None:
     """The fast tier does not import files that are slow as a whole: their libraries take seconds to load."""
     if is_fast_tier(config) and collection_path.match("test_*.py"):
@@ -46,6 +56,7 @@ def pytest_collection_modifyitems(items: list[pytest.Item]) -> None:
     up meanwhile. The other processes take the rest, a group at a time. The guide's examples are the longest group, so they
     come next: at the end, they would leave the other processes idle.
     """
+    deferred = read_deferred()
     for item in items:
         fixtures = set(getattr(item, "fixturenames", ()))
         if "fleet_cluster" in fixtures:
@@ -53,6 +64,8 @@ def pytest_collection_modifyitems(items: list[pytest.Item]) -> None:
         markers = {marker.name for marker in item.iter_markers()}
         if "starter" in fixtures or markers.intersection(SLOW_NEEDS):
             item.add_marker(pytest.mark.slow)
+        if "long" not in markers and {name_of(item), name_of(item).partition("[")[0]} & deferred:
+            item.add_marker(pytest.mark.deferred)
         if "xdist_group" not in markers:
             item.add_marker(pytest.mark.xdist_group(_group(item, fixtures, markers)))
 

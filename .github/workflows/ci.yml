@@ -26,6 +26,22 @@ jobs:
           persist-credentials: false
       - run: .ci/run
 
+  # The slow tests that .ci/run leaves out run beside it.
+  deferred:
+    runs-on: ubuntu-24.04
+    timeout-minutes: 120
+    container:
+      image: python:3.11-bookworm
+      options: --init --shm-size 2g
+    env:
+      CI: "true"
+    steps:
+      - uses: actions/checkout@v4
+        with:
+          persist-credentials: false
+      - run: apt-get -qq update && apt-get -qq install -y --no-install-recommends redis-server chromium prometheus
+      - run: make test-deferred
+
   # The README's two commands, as an ordinary user. `make test` comes first, so that it has only its own packages.
   first-launch:
     strategy:
