@@ -6,12 +6,15 @@ import math
 from collections.abc import Iterator, Sequence
 from dataclasses import dataclass
 
+from coe.cascade.rules import is_built_in
 from coe.simulator.arrivals import poisson, stream
 from coe.simulator.compiled_run import run_compiled
 from coe.simulator.figures import Simulated
 from coe.simulator.router_run import run_routers
 from coe.types import Plan, Profiles, Workload
+from coe.types.fingerprints import fingerprint_of
 from coe.types.tables import PredictionTable
+from coe.utils.memo import Memo
 
 RUNS = 3
 QUERIES = 20_000
@@ -20,6 +23,9 @@ MIN_S = 30.0
 MAX_QUERIES = 1_000_000
 """The most queries of a run, at any load."""
 ROUTED_QUERIES = 1000
+
+_routed_verdicts: Memo[Verdict] = Memo(max_results=256)
+"""The searches for a budget, a baseline, a month and each explanation often arrive at the same plan."""
 
 
 @dataclass(frozen=True)
@@ -54,10 +60,11 @@ def judged(plan: Plan, profiles: Profiles, sample: PredictionTable, give_up_s: f
 
     A run whose latency exceeds `give_up_s` is the last one.
     """
-    simulate = _routed if beyond_compiled(plan, profiles) else _compiled
+    if beyond_compiled(plan, profiles):
+        return _routed_verdict(plan, profiles, sample)
 
     runs = []
-    for run in simulate(plan, profiles, sample):
+    for run in _compiled(plan, profiles, sample):
         runs.append(run)
         if run.latency_promise_s > give_up_s:
             break
@@ -73,12 +80,21 @@ def _compiled(plan: Plan, profiles: Profiles, sample: PredictionTable) -> Iterat
         yield run_compiled(plan, profiles, sample, arrival_s, seed=seed, warm_up_s=duration_s / 10).figures
 
 
-def _routed(plan: Plan, profiles: Profiles, sample: PredictionTable) -> Iterator[Simulated]:
-    """One run on the router's own code, which takes a thousand times as long for a query."""
+def _routed_verdict(plan: Plan, profiles: Profiles, sample: PredictionTable) -> Verdict:
+    """Judge one run on the router's own code, which takes a thousand times as long for a query."""
     rate = plan.workload.rate_per_s
     duration_s = ROUTED_QUERIES / rate
-    arrival_s = poisson(stream(0, "arrivals"), rate, duration_s)
-    yield run_routers(plan, profiles, sample, arrival_s, warm_up_s=duration_s / 10).figures
+
+    def simulate() -> Verdict:
+        arrival_s = poisson(stream(0, "arrivals"), rate, duration_s)
+        run = run_routers(plan, profiles, sample, arrival_s, warm_up_s=duration_s / 10)
+        return verdict([run.figures], plan.workload)
+
+    if not all(is_built_in(tier.rule) for tier in plan.cascade.tiers):  # the user's code has no fingerprint
+        return simulate()
+
+    fields = plan.model_dump_json(exclude={"workload": {"budget"}, "offers": {"__all__": {"own_charges_usd_per_hour"}}})
+    return _routed_verdicts.get(fingerprint_of((fields, profiles, sample, duration_s)), simulate)
 
 
 def beyond_compiled(plan: Plan, profiles: Profiles) -> str:

@@ -6,10 +6,12 @@ import tracemalloc
 from functools import partial
 from pathlib import Path
 from typing import Any
+from unittest.mock import Mock
 
 import numpy as np
 import pytest
 
+from benchmarks.planning.small_projects import scaled_profiles
 from coe.cascade.evaluate import evaluate
 from coe.cli.main import run
 from coe.errors import InvalidInput
@@ -27,6 +29,7 @@ from coe.simulator.verify import judged, verdict
 from coe.storage import files
 from coe.types import Failures, Link, NodeLoss, Profiles, Scenario, Sites, Workload
 from coe.types.records import Answer
+from coe.types.workloads import Budget
 from tests import factories, hosted_case, plan_case
 
 TABLE = factories.table(n=2000)
@@ -90,6 +93,26 @@ def test_plans_with_hosted_models_are_simulated_too(monkeypatch: pytest.MonkeyPa
     assert "meets its latency SLO" in str(judged(asked, profiles, SAMPLE))
     hurried = asked.model_copy(update={"workload": work.model_copy(update={"latency_s": 0.01})})
     assert "MISSES its latency SLO" in str(judged(hurried, profiles, SAMPLE))
+
+
+@pytest.mark.slow
+def test_a_hosted_plan_is_simulated_again_only_if_its_latency_may_differ(monkeypatch: pytest.MonkeyPatch) -> None:
+    run_routers = Mock(wraps=verify.run_routers)
+    monkeypatch.setattr(verify, "run_routers", run_routers)
+    monkeypatch.setattr(verify, "ROUTED_QUERIES", 50)
+
+    profiles = hosted_case.profiles()
+    inputs = (hosted_case.pool(), profiles, hosted_case.prices(hosted_case.per_call(0.01)), factories.workload())
+    hosted = plan(factories.cascade(), TABLE, *inputs, uncertified=True, simulated=False, reasons=False)
+    with_budget = hosted.workload.model_copy(update={"budget": Budget(usd=100, per="month")})
+
+    first = judged(hosted, profiles, SAMPLE)
+    assert judged(hosted.model_copy(update={"workload": with_budget}), profiles, TABLE.split("certification")) == first
+    assert run_routers.call_count == 1
+
+    judged(hosted, profiles, TABLE.split("calibration"))
+    assert run_routers.call_count == 2
+    assert judged(hosted, scaled_profiles(profiles, 2), SAMPLE).worst_s > first.worst_s
 
 
 def test_the_librarys_simulation_says_whether_the_promise_is_kept() -> None:

@@ -7,12 +7,10 @@ of them therefore counts without further code. Results that depend on the user's
 from __future__ import annotations
 
 import dataclasses
-import hashlib
-from collections.abc import Callable, Iterable, Iterator, Mapping, Set
+from collections.abc import Callable, Iterable
 from contextlib import suppress
 from typing import Any, TypeVar
 
-import numpy as np
 from pydantic import TypeAdapter, ValidationError
 
 from coe.cascade.rules import is_built_in
@@ -21,7 +19,8 @@ from coe.project.cache import ProjectCache
 from coe.project.folder import ProjectFolder, showing
 from coe.scheduler.request import PlanRequest
 from coe.storage import files
-from coe.types import Cascade, FrozenModel, Scaling
+from coe.types import Cascade
+from coe.types.fingerprints import fingerprint_of
 from coe.types.notes import Note, dump_notes, load_notes
 
 RESULTS = "results"
@@ -101,44 +100,9 @@ def have_built_in_rules(cascades: Iterable[Cascade]) -> bool:
     return all(is_built_in(tier.rule) for cascade in cascades for tier in cascade.tiers)
 
 
-def fingerprint_of(value: object) -> str:
-    """Return the SHA-256 of nested models, dataclasses, arrays and collections."""
-    sha256 = hashlib.sha256()
-    for part in _parts(value):
-        sha256.update(b"%d:" % len(part))
-        sha256.update(part)
-    return sha256.hexdigest()
-
-
 def _can_store(request: PlanRequest) -> bool:
     return not request.is_hypothetical and request.remaining is None and have_built_in_rules(request.cascades)
 
 
 def _values_of(request: PlanRequest) -> PlanRequest:
     return dataclasses.replace(request, progress=None)
-
-
-def _parts(value: object) -> Iterator[bytes]:
-    """Yield bytes that identify a value. An unknown object adds its `repr`, which by default differs in each run."""
-    yield type(value).__name__.encode()
-
-    if isinstance(value, FrozenModel):
-        yield value.fingerprint().encode()
-        if isinstance(value, Scaling):  # a written default is not left to the planner
-            yield from _parts(value.model_fields_set)
-    elif dataclasses.is_dataclass(value):
-        compared = (field.name for field in dataclasses.fields(value) if field.compare)
-        yield from _parts([getattr(value, name) for name in compared])
-    elif isinstance(value, np.ndarray):
-        yield repr((value.dtype, value.shape)).encode()
-        yield from _parts(value.tolist()) if value.dtype.hasobject else [value.tobytes()]
-    elif isinstance(value, Mapping):
-        yield from _parts(list(value.items()))
-    elif isinstance(value, Set):
-        yield from _parts(sorted(map(fingerprint_of, value)))
-    elif isinstance(value, list | tuple):
-        yield b"%d" % len(value)
-        for item in value:
-            yield from _parts(item)
-    else:
-        yield repr(value).encode()
