@@ -17,6 +17,7 @@ for it, and the interval's error probability is added to the p-value (Berger and
 from __future__ import annotations
 
 import math
+from collections.abc import Callable
 from functools import lru_cache
 
 import numpy as np
@@ -55,9 +56,14 @@ def excess_p_value(
             confidence interval for the discordance rate.
         target: The excess on which the test statistic is centered. Defaults to `epsilon`.
     """
-    if target is None:
-        target = epsilon
+    grid_size = 9 if losses + gains > _SMOOTH_ABOVE else 41
+    return _p_value_on_grid(losses, gains, items, epsilon, level, epsilon if target is None else target, grid_size)
 
+
+def _p_value_on_grid(
+    losses: int, gains: int, items: int, epsilon: float, level: float, target: float, grid_size: int
+) -> float:
+    """Return the p-value from this many discordance rates, which include both ends of their interval."""
     interval_error = NUISANCE_SHARE * level
     min_discordance, max_discordance = _clopper_pearson_interval(losses + gains, items, interval_error)
 
@@ -70,7 +76,6 @@ def excess_p_value(
     statistic = (losses - gains - items * target) / math.sqrt(losses + gains + 1)
 
     # Maximize the tail probability on a coarse grid, and then on a fine grid around the best point.
-    grid_size = 9 if losses + gains > _SMOOTH_ABOVE else 41
     coarse_grid = np.linspace(min_gain_rate, max_gain_rate, grid_size)
     coarse_tails = _lower_tail(statistic, items, epsilon, target, coarse_grid)
 
@@ -101,6 +106,19 @@ def excess_upper_bound(losses: int, gains: int, items: int, delta: float, target
     def is_rejected(epsilon: float) -> bool:
         return excess_p_value(losses, gains, items, epsilon, delta, target) <= delta
 
+    def is_rejected_at_ends(epsilon: float) -> bool:
+        return _p_value_on_grid(losses, gains, items, epsilon, delta, target, grid_size=2) <= delta
+
+    # The tail is usually largest at an end of the discordance rate's interval. One full test then confirms the bound.
+    bound = _smallest_rejected(is_rejected_at_ends, losses, gains, items, target)
+    if is_rejected(bound):
+        return bound
+    return _smallest_rejected(lambda epsilon: epsilon > bound and is_rejected(epsilon), losses, gains, items, target)
+
+
+def _smallest_rejected(
+    is_rejected: Callable[[float], bool], losses: int, gains: int, items: int, target: float
+) -> float:
     # Bracket the bound, in steps of about two standard errors from the observed excess.
     step = 2 * math.sqrt((losses + gains + 1) / items**2)
     low = (losses - gains) / items

@@ -90,3 +90,11 @@ def test_impossible_excesses_are_ruled_out_and_the_interval_is_exact() -> None:
     assert low == 0
     assert (1 - high) ** 100 == pytest.approx(0.0005, rel=1e-6)
     assert excess_upper_bound(0, 0, 100_000, 1e-6) < 0.0002
+
+
+@pytest.mark.parametrize(("losses", "gains"), [(0, 0), (3, 1), (20, 14), (45, 20), (30, 60), (160, 110)])
+def test_the_bound_is_where_the_full_test_begins_to_reject(losses: int, gains: int) -> None:
+    bound = excess_upper_bound(losses, gains, 3000, 0.03, target=0.02)
+
+    assert excess_p_value(losses, gains, 3000, bound, 0.03, target=0.02) <= 0.03
+    assert excess_p_value(losses, gains, 3000, bound - 1e-5, 0.03, target=0.02) > 0.03

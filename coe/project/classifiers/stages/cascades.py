@@ -432,7 +432,14 @@ class Cascades:
 
         if not _has_built_in_rules(front):
             return compute()
-        return stored_result(self._project.cache, name, tuple[Cascade, ...], (front, table, looks), compute)
+
+        cache = self._project.cache
+        passed = stored_result(cache, name, tuple[Cascade, ...], (front, table, looks), compute)
+
+        # The next call comes with this test on record, and has the same result.
+        if _looks_of(passed) != looks:
+            stored_result(cache, name, tuple[Cascade, ...], (front, table, _looks_of(passed)), lambda: passed)
+        return passed
 
     def _error_budget(self) -> ErrorBudget:
         sample = self._predictions.table().split(CERTIFICATION_SPLIT)
