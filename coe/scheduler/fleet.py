@@ -37,7 +37,7 @@ from coe.planner.candidates import (
     describe_invoice,
     place_candidate,
 )
-from coe.planner.check import utilisation
+from coe.planner.check import check, utilisation
 from coe.planner.packing import planned_gpus
 from coe.planner.plan_builder import build_plan
 from coe.planner.problem import PlacementProblem, Solution
@@ -126,6 +126,13 @@ class _Entry:
         return devices > _MAX_EXACT_DEVICES and shortlisted(problem) is not None
 
     @property
+    def has_loose_bound(self) -> bool:
+        """Whether it has kept its first bound, although that solution exceeds the SLO or a node's memory."""
+        if not self.is_large or self.relaxed is None:
+            return False
+        return bool(check(without_queues(self.candidate.problem), self.relaxed))
+
+    @property
     def total_bound_usd_per_hour(self) -> float:
         """The lower bound with the cost of mistakes, rounded so that equal costs compare as equal."""
         return round(self.bound_usd_per_hour + self.candidate.mistakes_usd_per_hour, 7)
@@ -165,6 +172,8 @@ def _search_with(judge: Judge, request: PlanRequest, *, frees_gpus: bool) -> Fle
     search.run()
     if frees_gpus:
         search.free_gpus()
+    if frees_gpus and request.effort is Effort.FULL and not request.is_price_only:
+        search.try_proof()
     return search.result()
 
 
@@ -306,6 +315,23 @@ class _Search:
         for entry in entries:
             if entry.is_shortlisted:
                 self.solve_beyond_shortlist(entry)
+
+    def try_proof(self) -> None:
+        """Tighten the bounds of the large candidates, for as long as that may prove the best placement optimal."""
+        if self._best is None or isinstance(self._best.result, str):
+            return
+
+        cheaper_usd_per_hour = self._best.result.total_usd_per_hour - _CHEAPER_USD_PER_HOUR
+        limit_usd_per_hour = cheaper_usd_per_hour - _CHEAPER_USD_PER_HOUR
+        rivals = [entry for entry in self._entries if entry.total_bound_usd_per_hour <= limit_usd_per_hour]
+        if not all(entry.has_loose_bound for entry in rivals):
+            return
+
+        for entry in rivals:
+            relaxed = without_queues(entry.candidate.problem)
+            self._tighten_bound(entry, relaxed, cheaper_usd_per_hour - entry.candidate.mistakes_usd_per_hour)
+            if entry.total_bound_usd_per_hour <= limit_usd_per_hour:
+                return
 
     def free_gpus(self) -> None:
         """Replace the best placement by one with the fewest GPUs, at no higher cost and with the same accuracy."""
@@ -468,10 +494,13 @@ class _Search:
         remaining = self._request.remaining
         if entry.is_large and entry.relaxed is not None and (remaining is None or remaining() > 0):
             return merge_replicas(replace(relaxed, latency_s=math.inf), entry.relaxed)
+        return self._tighten_bound(entry, relaxed, max_usd_per_hour)
 
+    def _tighten_bound(self, entry: _Entry, relaxed: PlacementProblem, max_usd_per_hour: float) -> Solution | None:
+        """Raise an entry's bound to the optimum of its relaxation, and return that if it is within a price."""
         try:
             cutoff_usd_per_hour = max_usd_per_hour + 2 * USD_TOLERANCE
-            solution = solve(relaxed, below_usd_per_hour=cutoff_usd_per_hour, remaining=remaining)
+            solution = solve(relaxed, below_usd_per_hour=cutoff_usd_per_hour, remaining=self._request.remaining)
         except Unavailable:
             if self._best is None:
                 raise
