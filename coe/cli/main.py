@@ -132,7 +132,10 @@ def main() -> None:
     for stream in (sys.stdout, sys.stderr):
         if isinstance(stream, io.TextIOWrapper):
             stream.reconfigure(errors="replace")  # not every terminal has every character
-    sys.exit(run(sys.argv[1:]))
+
+    code = run(sys.argv[1:])
+    gc.freeze()  # or else Python searches all imported modules for cycles as it exits
+    sys.exit(code)
 
 
 def run(arguments: list[str]) -> int:

@@ -14,7 +14,6 @@ from coe.report.formatting import seconds
 from coe.servers.command import Command
 from coe.servers.planning.engine_settings import ServerCommand, ray_llm_words, read_command
 from coe.servers.planning.options import ServerOption
-from coe.servers.planning.timing import ServerTimer
 from coe.storage import files
 from coe.types.servers import ServedModel, ServerPlacement, ServerSpeeds, SpeedRun, TimedServer
 
@@ -80,6 +79,7 @@ def _timed(
     project: ProjectFolder, option: ServerOption, address: str | None, within_s: float, notify: Callable[[str], None]
 ) -> TimedServer:
     from coe.deploy.one_server import one_server  # imports Ray
+    from coe.servers.planning.timing import ServerTimer  # imports httpx
 
     (name, hardware, devices), entry, lengths = option.key, option.model.entry, option.model.lengths
     placement = ServerPlacement(

@@ -7,6 +7,8 @@ process and a stored result, have the same code.
 from __future__ import annotations
 
 import hashlib
+import os
+from collections.abc import Iterator
 from contextlib import suppress
 from functools import cache
 from importlib import metadata
@@ -26,13 +28,24 @@ def release_id() -> str:
 
 def code_digest(package: Path) -> str:
     """A digest of the names and contents of a package's files, the same for every location and either kind of line ending."""
-    paths = {path.relative_to(package).as_posix(): path for path in package.rglob("*") if path.suffix in SHIPPED}
     digest = hashlib.sha256()
-    for name in sorted(paths):
-        if not any(part.startswith(".") for part in name.split("/")):
-            content = paths[name].read_bytes().replace(b"\r\n", b"\n")
-            digest.update(f"{name}\0{len(content)}\0".encode() + content)
+    for name, path in sorted(_shipped_files(str(package))):
+        with open(path, "rb", buffering=0) as file:
+            content = file.read().replace(b"\r\n", b"\n")
+        digest.update(f"{name}\0{len(content)}\0".encode() + content)
     return digest.hexdigest()[:12]
+
+
+def _shipped_files(folder: str, prefix: str = "") -> Iterator[tuple[str, str]]:
+    """Yield the relative name and the path of each file. Every command does this, and `pathlib` would be slow."""
+    for entry in list(os.scandir(folder)):
+        if entry.name.startswith(".") or entry.name == "__pycache__":
+            continue
+
+        if entry.is_dir(follow_symlinks=False):
+            yield from _shipped_files(entry.path, f"{prefix}{entry.name}/")
+        elif entry.name.endswith(SHIPPED):
+            yield prefix + entry.name, entry.path
 
 
 def installed_version(package: str) -> str | None:

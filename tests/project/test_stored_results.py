@@ -18,17 +18,18 @@ from coe.planner.pins import Pin
 from coe.project.cache import ProjectCache
 from coe.project.classifiers.check import verdict
 from coe.project.classifiers.stages import cascades, plans
-from coe.project.classifiers.stages.stored_results import fingerprint_of, stored_result, unless_known_infeasible
+from coe.project.classifiers.stages.stored_results import stored_result, unless_known_infeasible
 from coe.project.kind import PlanOptions
 from coe.project.opening import kind_of
 from coe.types import Scaling
+from coe.types.fingerprints import fingerprint_of
 from coe.types.loads import LoadCurve
 
 CHECK = """
 import sys
 from coe.cli.main import run
 code = run(["-q", "check", sys.argv[1]])
-print(code, [name for name in ("numba", "scipy.optimize") if name in sys.modules])
+print(code, [name for name in ("httpx", "numba", "scipy.optimize") if name in sys.modules])
 """
 
 

@@ -17,7 +17,6 @@ from coe.errors import InvalidInput, Problem
 from coe.llm.thinking import strip_thinking
 from coe.members.base import make_runner
 from coe.members.hub.classes import class_words
-from coe.members.runners.openai_runner import OpenAIRunner
 from coe.members.runners.reply_labels import Classes, LabelReader
 from coe.project.folder import ProjectFolder, location
 from coe.types import BoolArray, Member, Pool, Probabilities
@@ -160,6 +159,8 @@ class LogCells:
     def _live_reader(self) -> Callable[[str], Classes]:
         if self._member.runner not in CHAT_RUNNERS:
             return LabelReader(self.pool.classes, self._words)
+
+        from coe.members.runners.openai_runner import OpenAIRunner  # httpx is slow to import
 
         runner = make_runner(self._member, self.pool, self.project.folder).inner
         assert isinstance(runner, OpenAIRunner)

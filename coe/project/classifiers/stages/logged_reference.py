@@ -18,7 +18,6 @@ from coe.members.checks.logged_answers import BATCH_ROWS, LogComparison, compare
 from coe.members.code import fingerprint
 from coe.members.devices.assignment import using_all_cores
 from coe.members.predict import answered
-from coe.members.runners.openai_runner import OpenAIRunner
 from coe.members.threshold import threshold_of
 from coe.project.cache import Fingerprints, digest
 from coe.project.classifiers.stages.inputs import data_settings
@@ -196,6 +195,8 @@ class LoggedReference:
 
     def _compare_with_runner(self, runner: Checked) -> LogComparison:
         """Compare a loaded model, and keep the token counts of a language model's requests."""
+        from coe.members.runners.openai_runner import OpenAIRunner  # httpx is slow to import
+
         replies: list[BatchReply] = []
 
         def predict(batch: Batch) -> Probabilities:
@@ -243,6 +244,8 @@ class LoggedReference:
         """Return each row's token counts, from those that the model reported for the compared rows."""
         if not comparison.tokens or self._member.runner == SERVER_RUNNER:
             return None
+
+        from coe.members.runners.openai_runner import OpenAIRunner  # httpx is slow to import
 
         runner = make_runner(self._member, self.pool, self.project.folder)
         assert isinstance(runner.inner, OpenAIRunner)

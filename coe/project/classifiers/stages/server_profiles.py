@@ -22,7 +22,6 @@ from coe.errors import Command, InvalidInput, Problem
 from coe.members.base import make_runner
 from coe.members.code import fingerprint
 from coe.members.devices import local_hardware
-from coe.members.runners.openai_runner import OpenAIRunner
 from coe.members.server_entry import server_of
 from coe.profiling.chat_tokens import ChatTokens, chat_tokens
 from coe.profiling.estimate import LOAD_GIB_PER_S, profiles_on
@@ -215,6 +214,8 @@ class ServerProfiles:
     @cached_property
     def _tokens(self) -> ChatTokens:
         """The lengths of a sample of the rows: as the server has reported them, or else from the log's replies."""
+        from coe.members.runners.openai_runner import OpenAIRunner  # httpx is slow to import
+
         log = self.students.log if self.member.logged else None
         data = self.students.data if log is None else log.rows
         rows = _sample_of(len(data))
