@@ -72,10 +72,16 @@ def test_a_forced_fleet_costs_what_the_what_if_does(project):
 
 
 def test_a_report_gets_the_stored_table_of_its_own_plan_only(project):
+    (before,) = stored_placement_sections(project.cache, project.plan().fingerprint())
+    brief = kind_of(project).plan(PlanOptions(), print).prose
+    assert all(cell in brief for row in before.table.rows for cell in row.cells)
+    assert "coe plan --details" in before.sentences[-1]
+
     text = kind_of(project).plan(PlanOptions(has_details=True), print).prose
     (section,) = stored_placement_sections(project.cache, project.plan().fingerprint())
 
     assert [row.cells[0] for row in section.table.rows] == ["T4", "L4", "CPU"]
+    assert section.table != before.table
     assert all(cell in text for row in section.table.rows for cell in row.cells)
     assert stored_placement_sections(project.cache, "another plan") == []
 

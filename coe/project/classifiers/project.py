@@ -8,6 +8,7 @@ from functools import cached_property
 
 from coe.data.dataset import DataSet
 from coe.errors import CannotCertify, CoeError, InvalidInput, Unavailable
+from coe.project.classifiers.check.placement_choice import store_call_prices
 from coe.project.classifiers.check.result import Check
 from coe.project.classifiers.check.verdict import check_project
 from coe.project.classifiers.deployment_record import RECORD_FILE, DeploymentRecord, input_digests, settings_digests
@@ -195,6 +196,9 @@ class ClassifierProject(ProjectFolder):
             files.write(self.cache.path(RECORD_FILE), self.deployment_record(plan))
         except (CoeError, OSError):  # also a read-only folder
             self._delete_record()
+
+        with suppress(CoeError):
+            store_call_prices(self.stages.plans, plan)
 
     def _forget_plan(self) -> None:
         self._recorded = None
