@@ -17,6 +17,7 @@ from coe.router.audits import with_alert_threshold
 from coe.storage import files
 from coe.types import BearerToken, BearerTokens, Profiles
 from tests.project.caching_case import steps_of
+from tests.starter_case import write_quick_starter
 
 
 @pytest.fixture
@@ -31,7 +32,17 @@ def edit(folder: Path, old: str, new: str) -> None:
     (folder / "coe.yaml").write_text(text.replace(old, new))
 
 
-def test_starter_project_certifies_an_ensemble_and_saves_money(starter: Path) -> None:
+@pytest.mark.slow
+def test_starter_project_plans_an_ensemble_that_saves_money(tmp_path: Path) -> None:
+    write_quick_starter(tmp_path)
+    plan = coe.open(tmp_path).plan()
+
+    assert len(plan.cascade.tiers[0].members) > 1
+    assert plan.cascade.tiers[-1].members == ("large",)
+    assert coe.monthly(plan).saved > 0.3
+
+
+def test_timed_starter_project_certifies_an_ensemble_and_saves_money(starter: Path) -> None:
     project = coe.open(starter)
     check = project.check()
 
