@@ -119,6 +119,35 @@ def test_an_autoscaling_key_without_effect_is_named(write, scaling, name):
 
 
 @pytest.mark.parametrize(
+    ("keys", "name"),
+    [
+        ({"traffic": "{prompt_tokens: 200}"}, "traffic"),
+        ({"most_tiers": 3}, "most_tiers"),
+        ({"service": "{machine_image: ami-1}"}, "service.machine_image"),
+        ({"service": "{scaling: {max_routers: 1}}"}, "service.scaling.max_routers"),
+    ],
+)
+def test_a_planning_key_without_effect_is_named(write, keys, name):
+    own_servers = coe.machines([{"box": {"vcpus": 8, "memory_gib": 32, "usd_per_hour": 0.1, "quota": 4}}])
+    plan = schedule(request_on(own_servers, 5, is_price_only=True).with_workload(router_replicas=2))
+
+    (note,) = unused_key_notes(read_project(write(**keys)), plan)
+
+    assert f"`{name}`" in note
+
+
+def test_stated_memory_has_no_effect_on_a_hosted_model(write):
+    file = read_project(write(memory_gib="{large: 2}"))
+    plan = schedule(request_on(coe.machines(["aws/c7i.large"]), 5, is_price_only=True))
+    hosted = tuple(placement.model_copy(update={"api": "big"}) for placement in plan.placements)
+
+    (note,) = unused_key_notes(file, plan.model_copy(update={"placements": hosted}))
+
+    assert "`memory_gib.large`" in note
+    assert not list(unused_key_notes(file, plan))
+
+
+@pytest.mark.parametrize(
     ("keys", "code"),
     [
         ({"machines": "[{aws/g6.xlarge: 4}]"}, "price_far_from_list"),
