@@ -17,6 +17,7 @@ A placement counts only if `Judge` accepts it. It is proved optimal only if it c
 If there is none, the search is repeated with deployments that are late for less traffic than the SLO allows.
 
 A plan that will be served also takes the fewest GPUs: the same search runs on its nodes, with a limit on their GPUs.
+It also gets the exact bounds of large candidates, if those could prove it optimal.
 """
 
 from __future__ import annotations

@@ -1,5 +1,7 @@
 """Replicas are counted, rated and tuned at the same batch size, and get the routers for it."""
 
+from dataclasses import replace
+
 import pytest
 
 from benchmarks.planning.hard_projects import draw_project, timed_project
@@ -73,3 +75,16 @@ def test_the_solver_leaves_the_batch_sizes_of_four_tiers_to_the_fleet_search(mon
 
     assert len(fleet.best.problem.path) == 4
     assert 0 < fleet.solver.bound_usd_per_hour <= fleet.solver.usd_per_hour
+
+
+@pytest.mark.slow
+def test_a_plan_of_three_tiers_is_proved_if_cheaper_nodes_are_too_slow_only_in_total():
+    timings = {member: {"core": {1: 0.09}, "T4": {1: 0.001}} for member in ("small", "middle", "large")}
+    project = timed_project(timings, ["aws/c7i.large", "aws/g4dn.xlarge"], 10, 0.15)
+    request = project.request.for_cascades(project.cascade)
+
+    for_advice = cheapest_fleet(request)
+    to_serve = cheapest_fleet(replace(request, is_price_only=False), frees_gpus=True)
+
+    assert (for_advice.solver.status, to_serve.solver.status) == ("gap", "proved")
+    assert to_serve.best.solution.nodes == for_advice.best.solution.nodes == {"g4dn.xlarge": 1}
