@@ -2,7 +2,7 @@
 
     python -m benchmarks.service.release_throughput --against CHECKOUT [--turns 60] [--json OUT]
 
-Each checkout serves the lookup models of `benchmarks.service.serving` on a local cluster of its own. Clients send single
+Each checkout serves the lookup models of `benchmarks.service.serving` on its own local cluster. Clients send single
 queries over HTTP in a closed loop, and alternate between the two services, so that both meet the same noise.
 """
 
