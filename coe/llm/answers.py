@@ -42,6 +42,7 @@ _MARKER = re.compile(
     """,
     re.IGNORECASE | re.MULTILINE | re.VERBOSE,
 )
+_OPENING = re.compile(r"\W*(?:(?:the|my|final)\W+){0,2}(?:answer\W+(?:is\W+)?)?", re.IGNORECASE)
 _STYLED = re.compile(r"\\(?:text|math)\w*\s*\{([^{}]*)\}")
 _FRACTION = re.compile(r"\\[dt]?frac\s*\{(\d+)\}\s*\{(\d+)\}")
 _LATEX_SPACE = re.compile(r"\\[,;:!\s]|~")
@@ -105,6 +106,17 @@ def read_choice(text: str, choices: Sequence[str]) -> str | None:
     line = text.strip()
     options = _OPTION.findall(text) if len(line) <= LONGEST and "\n" not in line and _OPTION.match(line) else []
     return names.get((options[0] if len(options) == 1 else reply).casefold())
+
+
+def without_late_answers(text: str) -> str:
+    """Return a reply up to the first stated answer that does not begin it.
+
+    In a reply that was cut off, such an answer may be a step of the thinking: "At first, the answer is A. But wait".
+    """
+    for marker in _MARKER.finditer(text):
+        if not _OPENING.fullmatch(text, 0, marker.start()):
+            return text[: marker.start()]
+    return text
 
 
 def read_number(text: str) -> str | None:

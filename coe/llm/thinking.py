@@ -6,6 +6,8 @@ from collections.abc import Mapping, Sequence
 
 THINKING_START = "<think>"
 THINKING_END = "</think>"
+MISTRAL_START = "[THINK]"
+MISTRAL_END = "[/THINK]"
 
 
 def strip_thinking(content: object) -> object:
@@ -15,6 +17,8 @@ def strip_thinking(content: object) -> object:
     where the opening tag is missing if it was part of the prompt. A tag that the text merely mentions is kept.
     """
     text = join_text_parts(content) if isinstance(content, list) else content
+    if isinstance(text, str) and text.lstrip().startswith(MISTRAL_START) and MISTRAL_END in text:
+        return text.partition(MISTRAL_END)[2].lstrip()
     if not isinstance(text, str) or THINKING_END not in text:
         return text
 

@@ -37,6 +37,7 @@ from pydantic import ValidationError
 from coe.cost.tokens import TIME_OUTS, TokenUsage
 from coe.data.labels import in_yaml, listed
 from coe.errors import InvalidInput, Problem, Unavailable, model_location
+from coe.llm.answers import without_late_answers
 from coe.llm.base_url import CHAT, OpenAIAddress
 from coe.llm.dialect import Dialect
 from coe.llm.retry_after import retry_after_s
@@ -297,11 +298,17 @@ class OpenAIRunner(Runner):
 
     def understood(self, data: Any) -> ParsedReply:
         """Answer and tokens of a chat completion; KeyError, TypeError, ... for any other data."""
-        content = strip_thinking(data["choices"][0]["message"].get("content"))
+        choice = data["choices"][0]
+        content = strip_thinking(choice["message"].get("content"))
         if content is not None and not isinstance(content, str):
             raise TypeError(f"content of type {type(content).__name__}")
 
-        stated = self.classes_in(content or "")
+        reply = content or ""
+        has_own_rule = self._options.pattern is not None or self._options.extract not in ("choice", "label")
+        if choice.get("finish_reason") == "length" and not has_own_rule:
+            reply = without_late_answers(reply)
+
+        stated = self.classes_in(reply)
         answer = min(stated) if len(stated) == 1 else None
         text = (content or "")[:MAX_KEPT_CHARACTERS] if answer is None else ""
         return ParsedReply(answer, *self._billed(data), text=text)

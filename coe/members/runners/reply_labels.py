@@ -21,7 +21,7 @@ from collections.abc import Callable, Iterable, Iterator, Mapping, Sequence
 
 from coe.data.labels import folded, spelled
 from coe.llm.answers import LONGEST, read_choice
-from coe.llm.thinking import THINKING_START, strip_thinking
+from coe.llm.thinking import MISTRAL_START, THINKING_START, strip_thinking
 
 _AROUND = string.whitespace + ".,;:!?\"'`*_()[]{}“”‘’"
 _MARKUP = re.compile(r"[\"'`*{}]")
@@ -137,7 +137,7 @@ class LabelReader:
 def _without_thinking(reply: str) -> str:
     """Return the part of a reply after its thinking. That is empty if the thinking was cut off."""
     text = str(strip_thinking(_FINAL_CHANNEL.split(spelled(reply))[-1]))
-    if text.startswith((THINKING_START, _ANALYSIS_CHANNEL)):
+    if text.startswith((THINKING_START, MISTRAL_START, _ANALYSIS_CHANNEL)):
         return ""
     return _END_TOKENS.sub("", text).replace("\r\n", "\n").strip()
 

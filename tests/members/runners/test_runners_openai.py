@@ -231,6 +231,27 @@ def test_no_answer_in_the_reply_abstains_and_is_billed() -> None:
     assert answered(found.probs).tolist() == [0, ABSTAINED, ABSTAINED, ABSTAINED]
 
 
+@pytest.mark.parametrize("extract", ["choice", "label"])
+@pytest.mark.parametrize(
+    ("content", "finish_reason", "expected"),
+    [
+        ("At first sight the answer is red. But wait", "length", ABSTAINED),
+        ("At first sight the answer is red.", "stop", 0),
+        ("red", "length", 0),
+        ("**The final answer is** red, because the", "length", 0),
+        ("The answer is \\boxed{red} because the", "length", 0),
+        ("Is it red?</think>Answer: green. The", "length", 1),
+        ("[THINK]The answer is red. No.[/THINK]green", "stop", 1),
+        ("[THINK]The answer is red. But", "length", ABSTAINED),
+    ],
+)
+def test_thinking_is_no_verdict_even_if_it_is_cut_off(extract, content, finish_reason, expected) -> None:
+    body = {"choices": [{"message": {"content": content}, "finish_reason": finish_reason}]}
+    runner = Endpoint(lambda _: httpx.Response(200, json=body)).runner(extract=extract, count_tokens=False)
+
+    assert answered(runner.predict(texts("x"))).tolist() == [expected]
+
+
 @pytest.mark.parametrize("status", [429, 500, 503])
 def test_what_may_pass_is_tried_again_with_growing_pauses(status: int) -> None:
     left = [httpx.Response(status), httpx.Response(status), completion("green")]
