@@ -13,9 +13,11 @@ from typing import Any, Self
 
 from pydantic import Field, StrictBool, model_validator
 
+from coe.cost.fees import DEPLOYMENT_RUNNER
+from coe.data.labels import folded
 from coe.errors import InvalidInput, Problem, did_you_mean
 from coe.storage import files
-from coe.types import FrozenModel, Member, Plan
+from coe.types import FrozenModel, Member, Plan, Pool
 
 KINDS = ("application", "bound")
 REPLICA_KEYS = ("replica", "gpus", "cpus", "usd_per_hour")
@@ -69,6 +71,20 @@ def deployment_options(where: str, entry: Mapping[str, Any], common_keys: tuple[
 
     given = {key: value for key, value in entry.items() if key in DeploymentOptions.model_fields}
     return files.validated(where, given, DeploymentOptions).model_dump(exclude_defaults=True)
+
+
+def with_corrected_reading(member: Member, pool: Pool) -> Member:
+    """Give a new `version` to a deployment whose stored answers are inverted, so that they are collected again.
+
+    Up to release 0.9.0, the number under the first of two classes was read as the probability of the second.
+    """
+    if member.runner != DEPLOYMENT_RUNNER or member.score is not None or pool.labels or len(pool.classes) != 2:
+        return member
+
+    options = options_of(member)
+    if options.output is None or folded(options.output) != folded(pool.classes[0]):
+        return member
+    return member.model_copy(update={"options": member.options | {"version": f"{options.version}, read by name"}})
 
 
 def running_applications(plan: Plan) -> list[Member]:

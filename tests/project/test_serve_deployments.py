@@ -191,7 +191,7 @@ def test_outputs_are_read_like_a_functions(tmp_path, application, output, option
 
 
 def test_a_dict_needs_its_key(tmp_path, application):
-    application.answer = lambda _: {"label": "a", "score": 0.9}
+    application.answer = lambda _: {"label": "a", "confidence": 0.9}
 
     with pytest.raises(InvalidInput, match="`output: label`"):
         runner_for(tmp_path).predict(np.zeros((1, 2), dtype=np.float32))

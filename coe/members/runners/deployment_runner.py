@@ -9,7 +9,7 @@ from __future__ import annotations
 import pickle
 import time
 from collections.abc import Callable, Mapping, Sequence
-from contextlib import ExitStack
+from contextlib import ExitStack, suppress
 from pathlib import Path
 from typing import Any, Protocol
 
@@ -153,19 +153,42 @@ class DeploymentRunner(Runner):
         return probs
 
     def _value_of(self, output: Any) -> Any:
+        """Return the part of one item's output that a function would have returned."""
         key = self.options.output
-        if key is None and (self._pool.labels or not isinstance(output, Mapping)):
+        if key is None and self._pool.labels:
+            return output
+
+        output = _without_batch_axis(output)
+        if key is None and (not isinstance(output, Mapping) or self._is_read_by_name(output)):
             return int(output) if isinstance(output, bool | np.bool_) else output
         if not isinstance(output, Mapping):
             rule = f"must return a dict with the key '{key}'"
             raise InvalidInput(Problem(self._where, rule, type(output).__name__, "remove `output`"))
-        if key in output:
-            return output[key]
+        if key not in output:
+            rule = "needs the key of its output that holds the class or the probabilities"
+            raise InvalidInput(Problem(self._where, rule, listed(list(map(str, output))), self._propose_key(output)))
 
-        keys = list(map(str, output))
-        remedy = did_you_mean(key or "", keys) or f"name it, as in `output: {next(iter(keys), 'label')}`"
-        rule = "needs the key of its output that holds the class or the probabilities"
-        raise InvalidInput(Problem(self._where, rule, listed(keys), remedy))
+        # A number under the name of one of two classes is that class's probability.
+        named = {key: _as_scalar(output[key])}
+        return named if len(self._pool.classes) == 2 and self._is_read_by_name(named) else output[key]
+
+    def _is_read_by_name(self, output: Any) -> bool:
+        is_classifier = self.member.score is None and not self._pool.labels
+        return is_classifier and self._as_function.named_outputs.accepts(output)
+
+    def _propose_key(self, output: Mapping[Any, Any]) -> str:
+        """Return a remedy. It never proposes a bare number, which may be the probability of either class."""
+        if similar := did_you_mean(self.options.output or "", list(map(str, output))):
+            return similar
+
+        for key, value in output.items():
+            is_class = isinstance(value, str) and self._as_function.named_outputs.column_of(value) is not None
+            if is_class or self._is_read_by_name(value):
+                return f"name it, as in `output: {key}`"
+
+        if len(self._pool.classes) == 2 and self.member.score is None:
+            return f"name it in `output`; a single number must be the probability of '{self._pool.classes[1]}'"
+        return "name it in `output`"
 
     def close(self) -> None:
         """Disconnect. A running application keeps running."""
@@ -175,3 +198,19 @@ class DeploymentRunner(Runner):
     def memory_gib(self) -> float:
         """Return 0, because the model is in other processes."""
         return 0.0
+
+
+def _without_batch_axis(output: Any) -> Any:
+    """Unwrap a batch of one row or dict, as a model returns for a single item."""
+    if isinstance(output, np.ndarray):
+        return output[0] if output.ndim == 2 and len(output) == 1 else output
+
+    is_batch = isinstance(output, list) and len(output) == 1 and isinstance(output[0], list | Mapping)
+    return output[0] if is_batch else output
+
+
+def _as_scalar(value: Any) -> Any:
+    """Return the number in a list, array or tensor of one element, and any other value as it is."""
+    with suppress(ValueError, TypeError):
+        return np.asarray(value).item()
+    return value

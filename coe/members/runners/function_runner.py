@@ -1,6 +1,7 @@
 """A member that is a plain function: batch (n, *input_shape) in, probabilities (n, classes) or n names of classes out.
 
 For two classes it may return n probabilities of the second. With the member's key `score`, it returns n scores.
+It may also return a list of outputs that name their classes; see `coe.members.runners.named_outputs`.
 
 Where items are rows of a table, the batch is a list of dicts: ``{"age": 41, "city": "Rome", "income": None}``.
 With the member's key `columns` it is always that, and has only those columns.
@@ -29,6 +30,7 @@ from coe.members.code import imported
 from coe.members.pickles import load_function, pickled_files
 from coe.members.preprocessing import Step
 from coe.members.runners.function_labels import function_scores
+from coe.members.runners.named_outputs import NamedOutputs
 from coe.members.scores import UnexpectedScore, score_cut
 from coe.storage.proposed_keys import ModelKeys
 from coe.types import Member, Pool, Probabilities
@@ -57,6 +59,7 @@ class CallableRunner(Runner):
         self._base_dir = base_dir
         self._function: Callable[..., Any] | None = None
         self._cut = score_cut(member, pool)
+        self.named_outputs = NamedOutputs(pool, model_location(member.name))
         self.in_order = pool.classes if self._cut is None and not pool.labels else ()
         self._min_side = MIN_DECODED_SIDE if member.preprocessing == "fast" else None
 
@@ -137,6 +140,11 @@ class CallableRunner(Runner):
         """Convert what the function returned for `count` items."""
         if self._pool.labels:
             return function_scores(result, self._member)
+
+        if self._cut is None and isinstance(result, list | tuple) and result and self.named_outputs.accepts(result[0]):
+            if self.named_outputs.names_a_class(result[0]):
+                self.in_order = ()
+            return self.named_outputs.read(result)
 
         found = np.asarray(result)
         where = model_location(self._member.name)

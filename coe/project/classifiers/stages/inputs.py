@@ -15,6 +15,7 @@ from coe.data.table_files import is_table, parts_by_content
 from coe.data.time_order import describe_time_order
 from coe.errors import CoeError, Command, InvalidInput, Problem, Remedy, gathered
 from coe.members.code import fingerprint
+from coe.members.deployment_entry import with_corrected_reading
 from coe.members.images.options import states_geometry, with_fast_preprocessing
 from coe.members.images.pixel_conventions import is_image_graph
 from coe.members.inferred_options import InferredOptions
@@ -99,7 +100,8 @@ class Inputs:
     def pool(self) -> Pool:
         """The models of `coe.yaml`, with the data's classes and input format. It has no students."""
         pool = with_input_options(self._configured_pool, self._input_options)
-        return pool.model_copy(update={"token_limits": self.token_limits})
+        members = tuple(with_corrected_reading(member, pool) for member in pool.members)
+        return pool.model_copy(update={"members": members, "token_limits": self.token_limits})
 
     @cached_property
     def token_limits(self) -> tuple[TokenLimit, ...]:
