@@ -204,3 +204,10 @@ def test_the_check_of_commands_finds_what_is_wrong() -> None:
         what for words in command_lines("\n".join(lines) + "\n") for what in unknown(words[1:]) if words[0] == "coe"
     ]
     assert found == ["no option --lod", "no verb plann", "no option --regon", "no option --aginst"]
+
+
+def test_pictures_have_plain_colors_for_viewers_without_css_variables():
+    pictures = list((Path(__file__).parents[1] / "docs").rglob("*.svg"))
+
+    assert pictures
+    assert [path.name for path in pictures if '="var(' in path.read_text(encoding="utf-8")] == []

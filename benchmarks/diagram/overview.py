@@ -8,7 +8,7 @@ from textwrap import wrap
 
 from coe.cost.model import HOURS_PER_MONTH
 from coe.report.money import Monthly, dollars
-from coe.report.views.drawing import TIERS, palette_css, text_width_px
+from coe.report.views.drawing import TIERS, paint, text_width_px, theme_style
 from coe.types import Placement, Plan, Tier
 
 WIDTH_PX = 800
@@ -47,8 +47,8 @@ def overview(plan: Plan, month: Monthly, notes: Sequence[str] = ()) -> str:
     return (
         f'<svg xmlns="http://www.w3.org/2000/svg" viewBox="0 0 {WIDTH_PX} {top + 14:.0f}" role="img" '
         f'font-family="system-ui, sans-serif" font-size="14">'
-        f"<title>{escape(month.sentence)}</title><style>{palette_css('svg')}</style>"
-        f'<rect width="100%" height="100%" rx="8" fill="var(--paper)"/>{"".join(parts)}</svg>\n'
+        f"<title>{escape(month.sentence)}</title>{theme_style()}"
+        f'<rect width="100%" height="100%" rx="8" {paint("fill", "paper")}/>{"".join(parts)}</svg>\n'
     )
 
 
@@ -86,7 +86,7 @@ def _model(plan: Plan, member: str, left: float, y: float, width: float) -> list
     """Draw a model's box, with a colored tag for each device that it runs on."""
     parts = [
         f'<rect x="{left:.1f}" y="{y - MODEL_PX / 2:.1f}" width="{width:.1f}" height="{MODEL_PX}" rx="8" '
-        'fill="none" stroke="var(--soft)" stroke-width="1.5"/>',
+        f'fill="none" {paint("stroke", "soft")} stroke-width="1.5"/>',
         _text(left + 12, y + 5, member, bold=True),
     ]
 
@@ -182,12 +182,12 @@ def _node_color(plan: Plan, node_type: str) -> str:
 
 
 def _line(path: str) -> str:
-    return f'<path d="{path}" fill="none" stroke="var(--soft)" stroke-width="1.5" stroke-linejoin="round"/>'
+    return f'<path d="{path}" fill="none" {paint("stroke", "soft")} stroke-width="1.5" stroke-linejoin="round"/>'
 
 
 def _bar(left: float, top: float, length: float, color: str, height: int = BAR_PX, radius: int = 0) -> str:
     size = f'width="{length:.1f}" height="{height}" rx="{radius}"'
-    return f'<rect x="{left:.1f}" y="{top:.1f}" {size} fill="var(--{color})"/>'
+    return f'<rect x="{left:.1f}" y="{top:.1f}" {size} {paint("fill", color)}/>'
 
 
 def _text(
@@ -195,6 +195,6 @@ def _text(
 ) -> str:
     weight = ' font-weight="600"' if bold else ""
     return (
-        f'<text x="{x:.1f}" y="{y:.1f}" text-anchor="{anchor}" font-size="{size}"{weight} fill="var(--{color})">'
+        f'<text x="{x:.1f}" y="{y:.1f}" text-anchor="{anchor}" font-size="{size}"{weight} {paint("fill", color)}>'
         f"{escape(text)}</text>"
     )

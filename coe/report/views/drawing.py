@@ -65,10 +65,16 @@ def shortened(text: str, width_px: float, font_px: float = FONT_PX) -> str:
     return text[: limit - 1] + "…" if limit > 1 else ""
 
 
-def _paint(attribute: str, color: str) -> str:
+def paint(attribute: str, color: str) -> str:
     """Return a fill or stroke that follows the theme, with the light color for viewers without CSS variables."""
     light, _ = PALETTE[color]
     return f'{attribute}="{light}" class="{attribute}-{color}"'
+
+
+def theme_style() -> str:
+    """Return the style element that makes the colors of `paint` follow the theme."""
+    rules = "".join(f".fill-{name}{{fill:var(--{name})}}.stroke-{name}{{stroke:var(--{name})}}" for name in PALETTE)
+    return f"<style>{palette_css('svg')}@supports (fill:var(--ink)){{{rules}}}</style>"
 
 
 class Canvas:
@@ -93,7 +99,7 @@ class Canvas:
         weight = ' font-weight="bold"' if bold else ""
         self._elements.append(
             f'<text x="{x:.1f}" y="{baseline:.1f}" font-size="{font_px:g}" text-anchor="{anchor}"{weight} '
-            f"{_paint('fill', color)}>{escape(text)}</text>"
+            f"{paint('fill', color)}>{escape(text)}</text>"
         )
 
     def add_box(self, x: float, y: float, width: float, height: float, color: str, tooltip: str = "") -> None:
@@ -101,7 +107,7 @@ class Canvas:
         title = f"<title>{escape(tooltip)}</title>" if tooltip else ""
         self._elements.append(
             f'<rect x="{x:.1f}" y="{y:.1f}" width="{width:.1f}" height="{height:.1f}" rx="2" '
-            f"{_paint('fill', color)}>{title}</rect>"
+            f"{paint('fill', color)}>{title}</rect>"
         )
 
     def add_line(
@@ -111,22 +117,21 @@ class Canvas:
         coordinates = " ".join(f"{x:.1f},{y:.1f}" for x, y in points)
         dashes = ' stroke-dasharray="7 4"' if dashed else ""
         self._elements.append(
-            f'<polyline points="{coordinates}" fill="none" stroke-width="{width:g}"{dashes} {_paint("stroke", color)}/>'
+            f'<polyline points="{coordinates}" fill="none" stroke-width="{width:g}"{dashes} {paint("stroke", color)}/>'
         )
 
     def add_marker(self, x: float, y: float, outline: str, color: str) -> None:
         """Add a shape at a point. `outline` is SVG path data around the origin."""
-        self._elements.append(f'<path transform="translate({x:.1f} {y:.1f})" d="{outline}" {_paint("fill", color)}/>')
+        self._elements.append(f'<path transform="translate({x:.1f} {y:.1f})" d="{outline}" {paint("fill", color)}/>')
 
     def document(self, height_px: float, description: str) -> str:
         """Return the self-contained document. Screen readers announce `description`."""
-        rules = "".join(f".fill-{name}{{fill:var(--{name})}}.stroke-{name}{{stroke:var(--{name})}}" for name in PALETTE)
         lines = [
             f'<svg xmlns="http://www.w3.org/2000/svg" class="plot" role="img" aria-label="{escape(description)}" '
             f'width="{WIDTH_PX}" height="{height_px:.0f}" viewBox="0 0 {WIDTH_PX} {height_px:.0f}" '
             'font-family="system-ui, sans-serif">',
-            f"<style>{palette_css('svg')}@supports (fill:var(--ink)){{{rules}}}</style>",
-            f'<rect width="100%" height="100%" {_paint("fill", "paper")}/>',
+            theme_style(),
+            f'<rect width="100%" height="100%" {paint("fill", "paper")}/>',
             *self._elements,
             "</svg>",
         ]
