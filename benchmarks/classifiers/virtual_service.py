@@ -15,7 +15,7 @@ import numpy as np
 
 import coe
 from coe.router.audits import AuditSampler, with_alert_threshold
-from coe.router.queries import MemberReply, Overloaded
+from coe.router.queries import LoadTestItems, MemberReply, Overloaded
 from coe.serving.active_plan import ActivePlan
 from coe.serving.router_config import RouterSettings
 from coe.serving.surroundings import ModelAccess
@@ -117,10 +117,10 @@ class VirtualService:
         """Return the virtual time."""
         return self._start_s + self._loop.time()
 
-    def send(self, scores: FloatArray) -> list[Served]:
-        """Send rows at the planned load, with the IDs q0, q1 and so on, and return their answers."""
+    def send(self, scores: FloatArray, rate_per_s: float = LOAD_PER_S, *, is_test: bool = False) -> list[Served]:
+        """Send rows at a steady rate, with the IDs q0, q1 and so on, and return their answers."""
         before = len(self.served)
-        self._run(self._send_all(scores.astype(np.float32)))
+        self._run(self._send_all(scores.astype(np.float32), rate_per_s, is_test))
         return self.served[before:]
 
     def stop(self) -> None:
@@ -132,18 +132,18 @@ class VirtualService:
     def _run(self, work: Coroutine[Any, Any, T]) -> T:
         return self._loop.run_until_complete(work)
 
-    async def _send_all(self, scores: np.ndarray) -> None:
+    async def _send_all(self, scores: np.ndarray, rate_per_s: float, is_test: bool) -> None:
         requests = []
         for start in range(0, len(scores), REQUEST_SIZE):
-            requests.append(asyncio.ensure_future(self._request(scores[start : start + REQUEST_SIZE])))
-            await asyncio.sleep(REQUEST_SIZE / LOAD_PER_S)
+            requests.append(asyncio.ensure_future(self._request(scores[start : start + REQUEST_SIZE], is_test)))
+            await asyncio.sleep(REQUEST_SIZE / rate_per_s)
         await asyncio.gather(*requests)
 
-    async def _request(self, scores: np.ndarray) -> None:
+    async def _request(self, scores: np.ndarray, is_test: bool) -> None:
         items = {f"q{self._sent + number}": row for number, row in enumerate(scores)}
         self._sent += len(items)
         try:
-            answers = await self.router.predict(items, 30)
+            answers = await self.router.predict(LoadTestItems(items) if is_test else items, 30)
         except Overloaded:
             return
 

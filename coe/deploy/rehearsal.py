@@ -38,6 +38,7 @@ from coe.report.formatting import align_columns
 from coe.serving.scaling_policy import ROUTER
 from coe.storage.files import to_yaml, write_text
 from coe.types import Fleet, FleetNode, Offer, Plan
+from coe.web.request_context import TEST_HEADER
 
 NUM_QUERIES = 8
 
@@ -267,7 +268,7 @@ def _check_queries(plan: Plan, url: str) -> Check:
 def _query_tier(url: str, value: Any) -> int:
     """Send one query, retrying for a while, and return the tier that answered it."""
     body = json.dumps({"items": [{"input": value}]}).encode()
-    request = urllib.request.Request(url, body, {"content-type": "application/json"})
+    request = urllib.request.Request(url, body, {"content-type": "application/json", TEST_HEADER: "1"})
     opener = urllib.request.build_opener(urllib.request.ProxyHandler({}))
 
     deadline_s = time.monotonic() + _ANSWER_TIMEOUT_S

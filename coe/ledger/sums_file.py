@@ -11,7 +11,7 @@ import os
 import re
 import uuid
 from collections.abc import Callable
-from dataclasses import dataclass, field
+from dataclasses import dataclass, field, replace
 from functools import cache
 from pathlib import Path
 from typing import NamedTuple
@@ -111,6 +111,8 @@ class SumsWriter:
         """Queries by team, which the next `save` adds to the latest hour."""
         self.work: dict[str, Work] = {}
         """Their costs, likewise."""
+        self.test_traffic: list[HourSums] = []
+        """Counts of test queries, which the next `save` adds to their hours."""
         self.facts = RouterFacts()
 
     def following(self) -> Tally:
@@ -127,6 +129,10 @@ class SumsWriter:
         tally = self._tally
         if not (tally.hours or reached.records):
             return
+
+        tally.merge(replace(hour, auditing=tally.auditing) for hour in self.test_traffic)
+        self.test_traffic = []
+
         if self.teams and tally.hours:
             latest = max(tally.hours, key=lambda hour: hour.start_s)
             add_counts(latest.teams, self.teams)

@@ -12,7 +12,7 @@ import errno
 import logging
 import time
 from collections import Counter
-from collections.abc import Callable, Iterable
+from collections.abc import Callable, Iterable, Mapping
 from concurrent.futures import Future, ThreadPoolExecutor
 from dataclasses import dataclass, replace
 from functools import partial
@@ -31,7 +31,7 @@ from coe.ledger.unwritten import MarkerFile, Unwritten, plan_prefix
 from coe.storage.permissions import close_file, is_shared, private_folder
 from coe.types import LedgerLimits, Plan
 from coe.types.records import Answer, Record
-from coe.types.sums import HOUR_S, RouterFacts, Work, add_counts, add_work
+from coe.types.sums import HOUR_S, HourSums, RouterFacts, Work, add_counts, add_work
 
 RECORDS_PER_WRITE = 2000
 """The size of one write, which bounds the work that is wasted on a full disk."""
@@ -111,6 +111,7 @@ class Ledger:
         # Filled by the calling thread.
         self._buffer: list[Record] = []
         self._queries_by_team: dict[str, int] = {}
+        self._test_traffic: dict[float, HourSums] = {}
         self._work_by_team: dict[str, Work] = {}
         self._overflow = LostRecords()
         """Records that did not fit into the buffer since the last flush."""
@@ -196,6 +197,15 @@ class Ledger:
         work.queries += queries
         work.usd += usd
 
+    def count_test_traffic(self, at_s: float, requests: int, reach: Mapping[int, int]) -> None:
+        """Add to an hour's `test_requests` and `test_reach`. This goes only into the sums."""
+        start_s = at_s // HOUR_S * HOUR_S
+        hour = self._test_traffic.get(start_s) or self._test_traffic.setdefault(start_s, HourSums(start_s))
+
+        hour.cover(at_s, at_s)
+        hour.test_requests += requests
+        add_counts(hour.test_reach, reach)
+
     def store_facts(self, facts: RouterFacts) -> None:
         """Have the next write save the router's facts with the sums."""
         self._sums.facts = facts
@@ -260,6 +270,8 @@ class Ledger:
         self._queries_by_team.clear()
         add_work(self._sums.work, self._work_by_team)
         self._work_by_team.clear()
+        self._sums.test_traffic += self._test_traffic.values()
+        self._test_traffic.clear()
 
         overflow = self._overflow
         self._overflow = LostRecords()

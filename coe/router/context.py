@@ -146,6 +146,8 @@ class RouterContext:
     """Receives the deployment of each reply whose replica only imitates its device."""
     on_batch_start: Callable[[int, Sequence[float]], None] = lambda _tier, _waited_s: None
     """Receives the tier of each batch, and the time that each of its queries spent in the queue."""
+    on_test_queries: Callable[[int, int], None] | None = None
+    """Called with a tier, and the number of test queries that have entered or escalated to it."""
     on_first_decision: Callable[[Sequence[Query], Decision], None] | None = None
     """Receives the queries that the first tier has decided, and its decision."""
     listener: QueryListener | None = None

@@ -38,7 +38,17 @@ from coe.router.circuit_breaker import earliest_retry_s
 from coe.router.cold_start import ColdStart
 from coe.router.context import RouterContext
 from coe.router.outages import OutageDetector
-from coe.router.queries import Answers, AnswersCallback, Flow, Item, Overloaded, Query, Request, Unanswered
+from coe.router.queries import (
+    Answers,
+    AnswersCallback,
+    Flow,
+    Item,
+    LoadTestItems,
+    Overloaded,
+    Query,
+    Request,
+    Unanswered,
+)
 from coe.router.sample_answers import SampleAnswers
 from coe.router.shadow import ShadowMode
 from coe.router.tier import TierQueue
@@ -150,6 +160,11 @@ class RouterCore:
         if demand is not None:
             demand.on_arrival(len(items))
 
+        if isinstance(items, LoadTestItems):
+            for query in queries:
+                query.is_test = True
+            self._count_test_queries(0, queries)
+
         if may_be_rejected_later:
             admissions: dict[int, Overloaded | None] = {}
             for query in queries:
@@ -162,6 +177,10 @@ class RouterCore:
         else:
             self._put_by_length(queries, self._context.certified_length)
         return queries
+
+    def _count_test_queries(self, tier: int, queries: Sequence[Query]) -> None:
+        if self._context.on_test_queries is not None and (count := sum(query.is_test for query in queries)):
+            self._context.on_test_queries(tier, count)
 
     def _put_by_length(self, queries: Sequence[Query], certified_length: int) -> None:
         """Queue the texts that the certificate covers for the first tier, and the longer ones for the last."""
@@ -401,6 +420,7 @@ class RouterCore:
                 escalated.append(query)
 
         if escalated:
+            self._count_test_queries(tier + 1, escalated)
             self._escalate(tier, escalated)
 
     def _withhold(self, query: Query, answer: Answer) -> None:
@@ -481,6 +501,8 @@ class RouterCore:
         if not query.result.done():
             query.result.set_result(answer)
 
+        if query.is_test:
+            return
         if self._shadow is not None:
             self._shadow.record_comparison(query, answer)
         elif self.audits is not None:

@@ -3,6 +3,7 @@
 from __future__ import annotations
 
 from collections.abc import Sequence
+from itertools import compress
 
 import numpy as np
 
@@ -22,7 +23,14 @@ class DecisionCounter:
         self._unknown = 0
 
     def add(self, queries: Sequence[Query], decision: Decision) -> None:
-        """Note the first tier's decision on some queries."""
+        """Note the first tier's decision on some queries. Test traffic is left out."""
+        is_client = [not query.is_test for query in queries]
+        if not any(is_client):
+            return
+        if not all(is_client):
+            queries = list(compress(queries, is_client))
+            decision = decision.rows(np.array(is_client))
+
         if any(query.outage is not None for query in queries):  # A reduced cascade has other gates.
             self._unknown += len(queries)
         else:

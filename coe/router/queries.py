@@ -24,6 +24,10 @@ Batch = np.ndarray
 """Items stacked along the first axis."""
 
 
+class LoadTestItems(dict[str, Item]):
+    """The items of a request that is test traffic. It is billed and timed, but is no evidence about queries."""
+
+
 def holds_files(items: Item | Batch) -> bool:
     """Return whether an array holds files. They are `bytes` objects, so that stacking neither copies nor pads them."""
     return items.dtype.hasobject and isinstance(items.flat[0], bytes)
@@ -285,6 +289,8 @@ class Query:
     """Whether it escalated without some voter, whether or not a reduced cascade allowed for that."""
     is_in_doubt: bool = False
     """Whether the latest tier might have accepted it with the missing vote."""
+    is_test: bool = False
+    """Whether it is one of `LoadTestItems`."""
 
 
 def work_of(queries: Sequence[Query], placement: Placement) -> list[float]:

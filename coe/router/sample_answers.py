@@ -90,7 +90,7 @@ class SampleAnswers:
             if is_own and answer != MISSING_VOTE:
                 self._in_flight.remove(query)
                 self._store.store(query.item, answer, probs)
-            elif answer not in (MISSING_VOTE, ABSTAINED):
+            elif answer not in (MISSING_VOTE, ABSTAINED) and not query.is_test:
                 self._store.offer_answered(query.query_id, query.item, query.arrival_s, answer, probs)
         return is_own
 

@@ -37,7 +37,7 @@ from coe.router.context import RouterContext
 from coe.router.core import RouterCore
 from coe.router.decision_counter import DecisionCounter
 from coe.router.demand import DemandMeter
-from coe.router.queries import AnswersCallback, CostTracker, LateReply, ModelFailed, Unanswered
+from coe.router.queries import AnswersCallback, CostTracker, LateReply, LoadTestItems, ModelFailed, Unanswered
 from coe.router.sample_answers import SampleAnswers, has_free_idle_time
 from coe.router.scaling import deployed_placements
 from coe.router.work import mean_length
@@ -291,6 +291,7 @@ class ActivePlan:
             on_call_success=self.readiness.answered,
             on_reply_from_node=self._recorder.note_node,
             on_simulated_reply=self._note_simulated,
+            on_test_queries=self._recorder.count_test_reach,
             on_first_decision=None if self._decisions is None else self._decisions.add,
             listener=tracing,
             costs=CostTracker(prices, TRUNCATED_TEXTS),
@@ -347,17 +348,20 @@ class ActivePlan:
 
     async def predict(self, items: Mapping[str, np.ndarray], timeout_s: float) -> list[Answer | Unanswered]:
         """Answer items. See `RouterCore.predict`."""
-        self.jobs.start()
-        if self._inputs is not None:
-            self._inputs.offer(items, self._clock())
+        self._on_request(items)
         return await self._core.predict(items, timeout_s=timeout_s)
 
     def submit(self, items: Mapping[str, np.ndarray], timeout_s: float, on_answers: AnswersCallback) -> None:
         """Answer items through a callback. See `RouterCore.submit`."""
-        self.jobs.start()
-        if self._inputs is not None:
-            self._inputs.offer(items, self._clock())
+        self._on_request(items)
         self._core.submit(items, timeout_s, on_answers)
+
+    def _on_request(self, items: Mapping[str, np.ndarray]) -> None:
+        self.jobs.start()
+        if isinstance(items, LoadTestItems):
+            self._recorder.count_test_requests(len(items))
+        elif self._inputs is not None:
+            self._inputs.offer(items, self._clock())
 
     def count_queries(self, team: str, queries: int, usd: float | None) -> None:
         """Add queries and their cost to a team's share of the bill."""

@@ -88,6 +88,16 @@ class Recorder:
         if self._ledger is not None:
             self._ledger.count_queries(team, queries, usd)
 
+    def count_test_requests(self, count: int) -> None:
+        """Note the arrival of test queries."""
+        if self._ledger is not None:
+            self._ledger.count_test_traffic(self._clock(), count, {})
+
+    def count_test_reach(self, tier: int, count: int) -> None:
+        """Note that test queries have reached a tier."""
+        if self._ledger is not None:
+            self._ledger.count_test_traffic(self._clock(), 0, {tier: count})
+
     def store_facts(self, facts: RouterFacts) -> None:
         """Save the router's facts with the ledger's next write."""
         if self._ledger is not None:

@@ -131,6 +131,15 @@ class HourSums:
     """The queries that failed during the start-up. They are part of `requests`, which is the load."""
     without: dict[str, int] = field(default_factory=dict)
     """The answers of each reduced cascade, by its absent voters."""
+    test_requests: int = 0
+    """The part of `requests` that was marked as test traffic."""
+    test_reach: dict[int, int] = field(default_factory=dict)
+    """The test queries that the first tier admitted, and those that escalated to each later tier."""
+
+    @property
+    def client_requests(self) -> int:
+        """The requests without test traffic, which counts on arrival and so may be an hour ahead of its answers."""
+        return max(0, self.requests - self.test_requests)
 
     def cover(self, first_s: float, last_s: float) -> None:
         """Extend the time of its records."""
@@ -147,6 +156,8 @@ class HourSums:
                 self.calls[kind].times.merge(calls.times)
         self.requests += other.requests
         self.starting += other.starting
+        self.test_requests += other.test_requests
+        add_counts(self.test_reach, other.test_reach)
         self.estimate_variance += other.estimate_variance
         self.degraded += other.degraded
         add_counts(self.answered, other.answered)

@@ -16,6 +16,9 @@ from coe.types.records import Answer
 SERVE_SENDS_ID = "id_is_sent"
 """The key in a request's ASGI `state` that is set if Ray Serve adds the request's ID to the response."""
 
+TEST_HEADER = "x-coe-test"
+"""The header that marks a request as test traffic."""
+
 _VALID_ID = re.compile(r"[A-Za-z0-9._:-]{1,128}")
 
 

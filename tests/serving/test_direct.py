@@ -189,3 +189,14 @@ def test_the_lines_of_one_answer_are_its_headers(spent: QueryCost, voted: int) -
     answers = Answers([Answer("q", 0.0, 1.0, 1, 2, 0.5, True, agreed=2, voted=voted)])
     answers.spent = (spent,)
     assert dict(line.split(": ") for line in answer_lines(answers).splitlines()) == answer_headers(answers)
+
+
+@pytest.mark.parametrize(("value", "status", "marked"), [("1", 200, 2), ("False", 200, 0), ("maybe", 422, 0)])
+def test_a_header_marks_test_traffic_on_both_paths(value: str, status: int, marked: int) -> None:
+    with served() as service:
+        for extra in ("", NOT_PLAIN):
+            with connected(service) as (client, back):
+                client.sendall(request_bytes("/predict", body(1), extra=f"X-Coe-Test: {value}\r\n{extra}"))
+                assert response(back)[0] == status
+
+        assert service.router.test_requests == marked

@@ -74,8 +74,10 @@ def rows_of(table: PredictionTable) -> DataSet:
 
 @pytest.fixture(scope="module")
 def bench(live: Live) -> Bench:
-    """Every item of the table over HTTP, once."""
-    return drive(live.url, rows_of(live.table), rate_per_s=60.0, seed=1)
+    """Every item of the table over HTTP, once. The requests pass for those of clients, so that they are audited."""
+    with pytest.MonkeyPatch.context() as patch:
+        patch.setattr("coe.project.classifiers.serve.load_test.TEST_HEADER", "x-unmarked")
+        return drive(live.url, rows_of(live.table), rate_per_s=60.0, seed=1)
 
 
 def test_every_answer_is_the_one_that_the_evaluation_predicts(live: Live, bench: Bench) -> None:

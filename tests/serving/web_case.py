@@ -15,7 +15,7 @@ import numpy as np
 
 from coe.router.context import RouterContext
 from coe.router.core import RouterCore
-from coe.router.queries import AnswersCallback, CostTracker, MemberReply, Unanswered, holds_files
+from coe.router.queries import AnswersCallback, CostTracker, LoadTestItems, MemberReply, Unanswered, holds_files
 from coe.serving.http.direct import DirectProtocol
 from coe.serving.http.protocol import Service
 from coe.serving.http.text_counts import TRUNCATED_TEXTS
@@ -80,6 +80,7 @@ class FakeRouter:
         self.ids: list[str] = []
         self.counting: set[str] = set()
         """Members that count 10 prompt tokens and 1 completion token per item."""
+        self.test_requests = 0
         self.direct = 0
         """Requests that came the direct way."""
         self._core: RouterCore | None = None
@@ -102,6 +103,7 @@ class FakeRouter:
         return await self._core_for(items, timeout_s).predict(items, timeout_s=timeout_s)
 
     def _core_for(self, items: Mapping[str, np.ndarray], timeout_s: float) -> RouterCore:
+        self.test_requests += isinstance(items, LoadTestItems)
         self.waited_s.append(timeout_s)
         self.ids += items
         if self.fault is not None:

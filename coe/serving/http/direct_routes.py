@@ -20,7 +20,7 @@ from starlette.responses import Response
 from coe.errors import InvalidInput, Problem
 from coe.router.queries import Answers, AnswersCallback, Item, Overloaded, Submit
 from coe.serving.http.large_bodies import LARGE_BYTES
-from coe.serving.http.protocol import Service, TooSlow
+from coe.serving.http.protocol import Service, TooSlow, with_test_mark
 from coe.serving.http.request_codecs import FAULT, Form, Forms, Reply
 from coe.serving.http.truncation import MAX_CHARS_IN_EVENT_LOOP, reject_long_texts
 from coe.web.access import AccessMiddleware, guarded_path
@@ -82,11 +82,13 @@ class DirectRoutes:
         self.loop: asyncio.AbstractEventLoop | None = None
         self.parse_head = lru_cache(MAX_CACHED_HEADS)(self._parse_head)
 
-    def submit(self, items: Mapping[str, Item], timeout_s: float, on_answers: AnswersCallback) -> None:
+    def submit(
+        self, items: Mapping[str, Item], timeout_s: float, headers: Mapping[str, str], on_answers: AnswersCallback
+    ) -> None:
         """Pass a request's items to the router, unless a text is too long."""
         if (guard := self._service.length_guard) is not None:
             reject_long_texts(guard, items)
-        self._submit(items, timeout_s, on_answers)
+        self._submit(with_test_mark(items, headers), timeout_s, on_answers)
 
     def start_request(self, connection: Connection, raw_head: bytes) -> DirectRequest | None:
         """Start a request from its head, without the final blank line. Return None if it is not plain."""
@@ -180,7 +182,7 @@ class DirectRequest:
         try:
             self._parsed_body = parse(*args)
             self._form = self._form.for_question(self._parsed_body)
-            self._routes.submit(*self._form.asked(self._parsed_body), self._send_answers)
+            self._routes.submit(*self._form.asked(self._parsed_body), self._head.headers, self._send_answers)
         except Exception as error:
             self._send_error(error)
 

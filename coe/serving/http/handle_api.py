@@ -81,7 +81,7 @@ class HandleApi:
             top_k = validate_top_k("top_k", top_k)
             queries = await self._parse(items, is_partial=partial)
 
-            answers = context.answers = await ask_within_limits(self._service, queries, limit_s)
+            answers = context.answers = await ask_within_limits(self._service, queries, limit_s, context.headers)
             body = predict_api.response_body(
                 queries, answers, pool, details=details, probabilities=probabilities, top_k=top_k
             )

@@ -76,7 +76,7 @@ class OpenAIApi:
             return _mistake(error)
         item = np.array([chat_request.text])
         try:
-            answers = await ask_within_limits(self._service, {context.request_id: item}, timeout_s)
+            answers = await ask_within_limits(self._service, {context.request_id: item}, timeout_s, context.headers)
         except InvalidInput as error:
             return _mistake(error)
         except Overloaded as refusal:
@@ -120,7 +120,7 @@ class OpenAIApi:
             body = await body_of(request, self._service)
             texts = await self._service.parser.parsed(moderations.parse_texts, body, self._service.access.max_items)
             items = {f"{context.request_id}-{number}": np.array([text]) for number, text in enumerate(texts)}
-            answers = await ask_within_limits(self._service, items, timeout_s)
+            answers = await ask_within_limits(self._service, items, timeout_s, context.headers)
         except InvalidInput as error:
             return _mistake(error)
         except Overloaded as error:

@@ -509,6 +509,7 @@ def mount(api: FastAPI, service: Service) -> PredictApi:
                 protocol.in_query("top_k", TOP_K),
                 protocol.header("X-Coe-Partial", PARTIAL),
                 protocol.in_query("partial", PARTIAL),
+                protocol.header("X-Coe-Test", protocol.TEST),
             ],
         },
     )

@@ -29,7 +29,7 @@ from coe.data.integers import as_integers, integer_rule
 from coe.data.records import RecordReader
 from coe.errors import InvalidInput, Problem
 from coe.members.token_limits import LengthGuard
-from coe.router.queries import Answers, QueryCost, TooMuchWork, Unanswered
+from coe.router.queries import Answers, LoadTestItems, QueryCost, TooMuchWork, Unanswered
 from coe.serving.http import number_arrays
 from coe.serving.http.large_bodies import BodyParser
 from coe.serving.live_totals import LiveTotals
@@ -38,7 +38,7 @@ from coe.types.clients import ClientSettings
 from coe.types.label_sets import label_sets
 from coe.types.pool import Column
 from coe.types.records import Answer
-from coe.web.request_context import RequestContext
+from coe.web.request_context import TEST_HEADER, RequestContext
 from coe.web.web_server import BODY_IS_WHOLE, BODY_S
 
 JsonSchema = dict[str, Any]
@@ -405,6 +405,24 @@ PROBABILITIES: JsonSchema = {
 }
 
 
+TEST: JsonSchema = {
+    "enum": [*YES_NO],
+    "description": "1 or true: test traffic, which is billed and timed, but not sampled, audited or planned for.",
+}
+
+
+def with_test_mark(items: Mapping[str, np.ndarray], headers: Mapping[str, str]) -> Mapping[str, np.ndarray]:
+    """Return a request's items, as `LoadTestItems` if its headers say so. Raise `InvalidInput` for an invalid value."""
+    value = headers.get(TEST_HEADER)
+    return LoadTestItems(items) if value is not None and _is_yes(TEST_HEADER, value) else items
+
+
+def _is_yes(where: str, value: str) -> bool:
+    if value.lower() not in YES_NO:
+        raise refused(where, f"must be one of {', '.join(YES_NO)}", repr(value)[:60])
+    return YES_NO[value.lower()]
+
+
 def wants_details(request: Request, what: str = "details") -> bool:
     """True where details, or `probabilities`, were asked for. Raises `InvalidInput` for other values than yes and no; the query
     string comes first."""
@@ -413,9 +431,7 @@ def wants_details(request: Request, what: str = "details") -> bool:
         (f"x-coe-{what}", context_of(request).headers.get(f"x-coe-{what}")),
     ):
         if value is not None:
-            if value.lower() not in YES_NO:
-                raise refused(where, f"must be one of {', '.join(YES_NO)}", repr(value)[:60])
-            return YES_NO[value.lower()]
+            return _is_yes(where, value)
     return False
 
 

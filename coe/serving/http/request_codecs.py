@@ -74,8 +74,9 @@ async def answered(
         return refusal(error)
 
     form = form.for_question(question)
+    context = context_of(request)
     try:
-        answers = context_of(request).answers = await ask_within_limits(service, *form.asked(question))
+        answers = context.answers = await ask_within_limits(service, *form.asked(question), context.headers)
     except InvalidInput as error:
         return form.refusal(error)
     except Overloaded as error:

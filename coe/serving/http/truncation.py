@@ -10,7 +10,7 @@ from coe.errors import InvalidInput
 from coe.members.token_limits import LengthGuard, too_long_problem
 from coe.router.queries import Unanswered
 from coe.serving.http.parsed_items import ParsedItems
-from coe.serving.http.protocol import Service, TooLarge, spent_of
+from coe.serving.http.protocol import Service, TooLarge, spent_of, with_test_mark
 from coe.serving.http.text_counts import REJECTED_TEXTS
 from coe.types.records import Answer
 
@@ -19,7 +19,7 @@ MAX_CHARS_IN_EVENT_LOOP = 2**15
 
 
 async def ask_within_limits(
-    service: Service, items: Mapping[str, np.ndarray], timeout_s: float
+    service: Service, items: Mapping[str, np.ndarray], timeout_s: float, headers: Mapping[str, str]
 ) -> list[Answer | Unanswered]:
     """Return the answers to a request that passes `reject_long_texts`. Every protocol asks the router this way."""
     guard = service.length_guard
@@ -27,7 +27,7 @@ async def ask_within_limits(
         await service.parser.count_tokens_in_thread(reject_long_texts, guard, items)
     elif guard is not None:
         reject_long_texts(guard, items)
-    return await service.ask(items, timeout_s)
+    return await service.ask(with_test_mark(items, headers), timeout_s)
 
 
 def reject_long_texts(guard: LengthGuard, items: Mapping[str, np.ndarray]) -> None:

@@ -21,6 +21,7 @@ from coe.project.classifiers.live.data_key import data_keys, describe_sample, re
 from coe.project.classifiers.live.incumbent import Incumbent
 from coe.project.classifiers.live.label_file import read_class_names
 from coe.project.classifiers.live.refutation import serves_cascade_without_alert
+from coe.project.classifiers.live.replayed_rows import without_replayed_rows
 from coe.project.classifiers.live.retraining import retrain
 from coe.project.classifiers.live.sample_shortfall import Shortfall, observed_shortfall
 from coe.project.classifiers.live.sample_table import create_export_folder, last_export, write_sample
@@ -83,7 +84,8 @@ def recertify(project: ProjectFolder, labels_path: Path | None) -> Output:
     with shared_record(project, "coe sample --recertify") as record:
         incumbent = Incumbent(Classifiers(project).results)
         if project.file.service.ledger.history_rows:
-            return retrain(incumbent, record, _reservoirs(project), time.time())
+            reservoirs = without_replayed_rows(incumbent, _reservoirs(project))
+            return retrain(incumbent, record, reservoirs, time.time())
         return _replace_data(incumbent, record, labels_path)
 
 
@@ -157,6 +159,15 @@ def _current_sample(project: ProjectFolder) -> Reservoir:
     return _merged(project, _reservoirs(project))
 
 
+def _client_queries(incumbent: Incumbent, sample: Reservoir) -> Reservoir:
+    """Return a sample without replayed rows, or raise `InvalidInput` if it has no others."""
+    (queries,) = without_replayed_rows(incumbent, [sample])
+    if not queries.rows:
+        rule = "has only rows of the project's data, which cannot certify as live queries"
+        raise InvalidInput(Problem("the sample of inputs", rule, remedy="wait for queries from clients"))
+    return queries
+
+
 def _reservoirs(project: ProjectFolder) -> list[Reservoir]:
     """Return the samples of all routers that have not expired."""
     now_s = time.time()
@@ -209,14 +220,14 @@ def _sample_to_certify(incumbent: Incumbent, labels_path: Path | None) -> tuple[
     """Return the sample with its labels. It must have all of them, since they may not be missing at random."""
     project = incumbent.project
     if project.file.is_label_free:
-        return _current_sample(project), None
+        return _client_queries(incumbent, _current_sample(project)), None
 
     if labels_path is None:
         remedy = f"run `{Command('sample')}`, label its rows, and pass them with `--labels labels.csv`"
         raise InvalidInput(Problem("--recertify", "needs labels, because the guarantee is on accuracy", remedy=remedy))
 
     labels = read_class_names(labels_path, incumbent.pool)
-    sample = last_export(project) or _current_sample(project)
+    sample = _client_queries(incumbent, last_export(project) or _current_sample(project))
 
     if unlabeled := [row.query_id for row in sample.rows if row.query_id not in labels]:
         rule = f"lacks {len(unlabeled):,} of the {len(sample.rows):,} sampled queries, so the rest is no random sample"

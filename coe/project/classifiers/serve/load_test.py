@@ -24,6 +24,7 @@ from coe.errors import Command, Unavailable
 from coe.types import MISSING_VOTE
 from coe.types.records import Bench, BenchAnswer
 from coe.web.load import open_loop, request_bytes
+from coe.web.request_context import TEST_HEADER
 
 MIN_CLOCK_OFFSET_S = 3.0
 """Smaller clock offsets are ignored, because the `Date` header has a resolution of 1 s and takes time to arrive."""
@@ -168,6 +169,7 @@ def _requests(url: str, data: DataSet, rows: Sequence[int], token: str | None) -
     parts = urlsplit(url)
     host = parts.netloc.rpartition("@")[2]  # without credentials
     auth_header = "" if token is None else f"Authorization: Bearer {token}\r\n"
+    headers = f"{TEST_HEADER}: 1\r\n{auth_header}"
 
     for row in rows:
         value = orjson.Fragment(data.x[row, 0]) if data.columns else data.x[row]
@@ -176,7 +178,7 @@ def _requests(url: str, data: DataSet, rows: Sequence[int], token: str | None) -
 
         item = {"id": str(data.items[row]), "input": value}
         body = orjson.dumps({"items": [item]}, default=_to_list, option=orjson.OPT_SERIALIZE_NUMPY)
-        yield request_bytes(f"{parts.path}/predict", body, extra=auth_header, host=host)
+        yield request_bytes(f"{parts.path}/predict", body, extra=headers, host=host)
 
 
 def _to_list(array: np.ndarray) -> list[object]:

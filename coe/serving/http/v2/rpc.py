@@ -164,7 +164,7 @@ class V2Rpc:
             parsed, body, model, self._fresh_ids, self._service.access.max_items
         )
         try:
-            answers = await ask_within_limits(self._service, request.items, min(request.timeout_s, header_s))
+            answers = await ask_within_limits(self._service, request.items, min(request.timeout_s, header_s), metadata)
         except Overloaded as refusal:
             raise Failed(503, str(refusal), retry_after(refusal.retry_after_s)) from None
         context.answers = answers
