@@ -119,6 +119,7 @@ NOTE_CODES: dict[NoteCode, str] = {
     "matches_pipeline": "A model matches its Hugging Face pipeline.",
     "log_status": "Whether the reference model was compared with its logged answers.",
     "plan_change": "The running plan beside the new one.",
+    "awaiting_evidence": "What the service has yet to show before the plan may shrink.",
     "measured_timings": "The timings that the service has measured.",
     "spare_timing": "A timing is for a GPU type outside `machines`.",
     "server_speed_estimated": "An LLM server's speed is estimated.",

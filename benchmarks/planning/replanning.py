@@ -25,19 +25,22 @@ from benchmarks.planning.small_projects import CPU_TYPES, GPU_TYPES, TABLE, cont
 from coe.cli.console import quiet_solver
 from coe.cost.estimate import COUNTED_ERROR, HEADROOM
 from coe.errors import Infeasible
-from coe.report.reach import measure_reach
 from coe.report.summarise import gather, summarised
 from coe.report.types import Report
 from coe.scheduler.baseline import cheapest_single_model
 from coe.scheduler.corrections import batch_curves, corrected_profiles, reweighted
-from coe.scheduler.evidence import ServedTraffic, model_version, updated_reaches, updated_timings
+from coe.scheduler.evidence import ServedTraffic, model_version
 from coe.scheduler.fleet import cheapest_fleet
+from coe.scheduler.reach_evidence import updated_reaches
 from coe.scheduler.request import SPLIT, PlanRequest
 from coe.scheduler.schedule import schedule
+from coe.scheduler.stored_timings import Estimates
+from coe.scheduler.timing_evidence import updated_timings
 from coe.simulator import verify
 from coe.simulator.arrivals import poisson, stream
 from coe.simulator.trial import Trial
 from coe.types import BatchTiming, Plan, Profile, Profiles
+from coe.types.billing import DAY_S
 from coe.types.observations import Observations
 
 ROUNDS = 3
@@ -69,16 +72,16 @@ class MisestimatedProject:
         run = Trial(plan, self.truth, self.request.sample).run(arrival_s, seed=seed, with_records=True)
 
         ledger = gather(plan, run.records)
-        traffic = ServedTraffic(plan, ledger.totals, ledger.window.end_s, measure_reach(plan, ledger.totals))
+        traffic = ServedTraffic(plan, ledger.totals, ledger.window.end_s, ledger.window.seconds)
         return traffic, summarised(plan, ledger)
 
     def observe(self, known: Observations, traffic: list[ServedTraffic]) -> Observations:
-        """Return the measurements after this traffic, which lists the latest plan first."""
+        """Return the measurements after this traffic, which is in time order."""
         members = [member for served in traffic for member in served.plan.pool.members]
         versions = {member.name: model_version(member, str(member.sha256)) for member in members}
         return Observations(
-            timings=updated_timings(known.timings, traffic, self.request.profiles, versions),
-            reaches=updated_reaches(known.reaches, traffic[0], self.request.sample),
+            timings=updated_timings(known.timings, traffic, Estimates(self.request.profiles, versions)),
+            reaches=updated_reaches(known.reaches, traffic, self.request.sample).reaches,
         )
 
     def with_true_times(self, node_types: Collection[str] | None = None) -> PlanRequest:
@@ -214,7 +217,7 @@ def replan(project: MisestimatedProject, seed: int) -> Outcome:
 
     for number in range(ROUNDS + 1):
         served, report = project.serve(plans[-1], seed + number)
-        traffic = [served, *(earlier for earlier in traffic if earlier.plan is not served.plan)]
+        traffic.append(replace(served, end_s=number * DAY_S))
         reports.append(report)
 
         known, observations = observations, project.observe(observations, traffic)

@@ -148,7 +148,10 @@ class LedgerReader:
 
         simulated = {deployment for entry in facts for deployment in entry.simulated}
         shift = max(filter(None, (entry.shift for entry in facts)), key=lambda status: status.at_s, default=None)
-        return RouterFacts(None if first is None else first.content.facts.startup, tuple(sorted(simulated)), shift)
+        slowest_batches = dict(sorted(timed for entry in facts for timed in entry.full_batches))
+
+        startup = None if first is None else first.content.facts.startup
+        return RouterFacts(startup, tuple(sorted(simulated)), shift, tuple(slowest_batches.items()))
 
     @property
     def has_records(self) -> bool:

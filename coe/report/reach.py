@@ -35,13 +35,14 @@ class Reach(NamedTuple):
         return tiers
 
 
-def measure_reach(plan: Plan, totals: Totals) -> Reach | None:
+def measure_reach(plan: Plan, totals: Totals, min_queries: int = MIN_QUERIES) -> Reach | None:
     """Return the reach of a plan's tiers; None if there were too few queries, or faults or shadow mode decided it.
 
     It follows from the calls of the early tiers, because the answers omit the escalations that a full tier rejected.
+    Test traffic is subtracted.
     """
     tiers = plan.cascade.unmonitored.tiers
-    if len(tiers) == 1 or plan.cascade.shadow_of is not None or totals.requests < MIN_QUERIES:
+    if len(tiers) == 1 or plan.cascade.shadow_of is not None or totals.client_requests < min_queries:
         return None
     if totals.without.total() > _MAX_MISSING_VOTES * totals.requests:
         return None
@@ -55,8 +56,11 @@ def measure_reach(plan: Plan, totals: Totals) -> Reach | None:
         # An answer is degraded if the last tier was late, and the one before it answered instead.
         fallbacks = totals.degraded if tier == len(tiers) - 2 else 0
         accepted = max(0, totals.answered[tier] - fallbacks)
-        shares.append(shares[-1] * max(0.0, 1 - accepted / entered) if entered else 0.0)
-    return Reach(tuple(shares), totals.requests)
+        escalated = max(0.0, entered - accepted - totals.test_reach[tier + 1])
+
+        of_clients = entered - totals.test_reach[tier]
+        shares.append(shares[-1] * min(1.0, escalated / of_clients) if of_clients > 0 else 0.0)
+    return Reach(tuple(shares), totals.client_requests)
 
 
 def _queries_with_all_votes(plan: Plan, totals: Totals, tier: int) -> float | None:

@@ -18,17 +18,20 @@ from dataclasses import dataclass
 from typing import NamedTuple
 
 import numpy as np
+from numpy.typing import ArrayLike
 
 from coe.report.pricing.timeline import is_stand_in
 from coe.report.sums.totals import CallKey, CallTotals
-from coe.types import Placement, Plan
-from coe.types.batch_times import BatchTimes, Cell
+from coe.types import FloatArray, Placement, Plan
+from coe.types.batch_times import BatchTimes, Cell, TimedBatch
 from coe.types.observations import BatchCurve
 
 MIN_CALLS = 100
 """The calls of a deployment from which its speed counts as measured."""
 TOLERANCE = 0.1
 """The relative deviation from the plan that counts as noise, however many calls confirm it."""
+SIMILAR_FACTOR = 1.25
+"""Batch sizes within this factor count as the same, and so do their times per item."""
 
 _MIN_CLASS_CALLS = 5
 _MIN_GROUP_CALLS = 30
@@ -79,6 +82,8 @@ class Speed:
         calls: The calls that were used.
         item_s: The measured time per item in the largest batches.
         tail_factor: The 99th percentile of a call's time, as a multiple of the median, if the times are lognormal.
+        curve: The expected times.
+        timed_at_start: The result of the replicas' own full batches, if those are larger than the clients'.
     """
 
     placement: Placement
@@ -87,10 +92,34 @@ class Speed:
     calls: int
     item_s: float
     tail_factor: float
+    curve: BatchCurve
+    timed_at_start: Slowdown | None = None
+
+    @property
+    def all_slowdowns(self) -> tuple[Slowdown, ...]:
+        """`slowdowns`, followed by `timed_at_start`."""
+        return self.slowdowns if self.timed_at_start is None else (*self.slowdowns, self.timed_at_start)
+
+    @property
+    def full_batch(self) -> Slowdown:
+        """The slowdown in the planned batches, which decide a replica's throughput."""
+        largest = self.all_slowdowns[-1]
+        return largest._replace(factor=float(slowdown_of_larger(largest.factor, self._batching_gain)))
+
+    @property
+    def has_full_batches(self) -> bool:
+        """Whether the measured batches are about as efficient as the planned ones."""
+        return self._batching_gain <= SIMILAR_FACTOR
+
+    @property
+    def _batching_gain(self) -> float:
+        size = self.all_slowdowns[-1].batch_size
+        sizes, busy_s = self.curve.batch_sizes, self.curve.busy_s
+        return float(np.interp(size, sizes, busy_s)) / size / (busy_s[-1] / sizes[-1])
 
     @property
     def factor(self) -> float:
-        """The slowdown in the largest batches, which decide a replica's throughput."""
+        """The slowdown in the largest batches that clients have sent."""
         return self.slowdowns[-1].factor
 
     @property
@@ -106,7 +135,7 @@ class Speed:
     @property
     def deviates(self) -> bool:
         """Whether noise cannot explain the difference from the expected speed."""
-        return self.slowdowns[-1].differs_from(1.0)
+        return self.all_slowdowns[-1].differs_from(1.0)
 
 
 class _SizeClass(NamedTuple):
@@ -127,11 +156,29 @@ def is_deviation(factor: float, error: float, tolerance: float = TOLERANCE) -> b
     return abs(math.log(factor)) > math.log1p(tolerance + error)
 
 
+def slowdown_of_larger(factor: float, batching_gain: ArrayLike, assumed: ArrayLike = 1.0) -> FloatArray:
+    """Return the slowdown of batches that are larger than all measured ones.
+
+    A small batch mostly shows the time per call, such as that of launching kernels. It proves only that a larger one
+    takes no longer per item. So a model that is slow counts as slow at every size, but a speed-up needs that proof.
+
+    Args:
+        factor: The slowdown of the largest measured batch.
+        batching_gain: Its expected time per item, as a multiple of that in the larger batches.
+        assumed: Their slowdown as far as it was known before.
+    """
+    gain = np.asarray(batching_gain, dtype=np.float64)
+    proved = factor * np.where(gain > 1 + TOLERANCE, gain, 1.0)
+    slowdown: FloatArray = np.maximum(factor, np.minimum(assumed, proved))
+    return slowdown
+
+
 def measure_speeds(
     plan: Plan,
     calls: Mapping[CallKey, CallTotals],
     simulated: Collection[str] = (),
     curves: Iterable[BatchCurve] | None = None,
+    full_batches: Iterable[tuple[str, TimedBatch]] = (),
 ) -> list[Speed]:
     """Return the speed of each deployment that has enough calls on its real hardware.
 
@@ -140,22 +187,27 @@ def measure_speeds(
         calls: The sums of its calls.
         simulated: The deployments whose replicas only imitate their device.
         curves: The times to compare with. The default is the plan's.
+        full_batches: See `RouterFacts`.
     """
     if is_stand_in(plan):
         return []
 
     expected = {curve.deployment: curve for curve in (plan.batch_curves if curves is None else curves)}
+    timed = dict(full_batches)
     speeds = []
     for placement in plan.all_placements:
         if placement.deployment in simulated or not _reports_own_time(plan, placement):
             continue
 
-        classes = _size_classes(plan, placement, calls)
         curve = expected.get(placement.deployment)
-        if curve is None and curves is None:
+        if curve is None and curves is not None:
+            continue
+
+        classes = _size_classes(plan, placement, calls)
+        if curve is None:
             curve, classes = _within_placement(plan, placement, classes)
-        if curve is not None and sum(size.calls for size in classes) >= MIN_CALLS:
-            speeds.append(_speed(placement, classes, curve))
+        if sum(size.calls for size in classes) >= MIN_CALLS:
+            speeds.append(_speed(placement, classes, curve, timed.get(placement.deployment)))
     return speeds
 
 
@@ -244,15 +296,23 @@ def _summed(parts: Sequence[_SizeClass]) -> _SizeClass:
 # --- From classes to slowdowns ---
 
 
-def _speed(placement: Placement, classes: Sequence[_SizeClass], curve: BatchCurve) -> Speed:
+def _speed(placement: Placement, classes: Sequence[_SizeClass], curve: BatchCurve, timed: TimedBatch | None) -> Speed:
     groups = list(_groups(classes))[::-1]
     calls = sum(size.calls for size in classes)
     largest = groups[-1]
     relative_variance = sum(size.calls * (size.deviation_s / size.mean_s) ** 2 for size in classes) / calls
 
+    slowdowns = tuple(_slowdown(group, curve) for group in groups)
+    timed_at_start = None
+    if timed is not None and SIMILAR_FACTOR * slowdowns[-1].batch_size < timed.items <= placement.batch_size:
+        batches = _SizeClass(_MIN_CLASS_CALLS, timed.items, timed.busy_s, _MIN_SPREAD * timed.busy_s)
+        timed_at_start = _slowdown([batches], curve)
+
     return Speed(
         placement,
-        slowdowns=tuple(_slowdown(group, curve) for group in groups),
+        slowdowns=slowdowns,
+        curve=curve,
+        timed_at_start=timed_at_start,
         batch_range=(round(classes[0].batch_size), round(classes[-1].batch_size)),
         calls=round(calls),
         item_s=sum(size.busy_s for size in largest) / sum(size.calls * size.batch_size for size in largest),

@@ -413,6 +413,8 @@ class TierCaller:
             context.on_reply_from_node(placement.deployment, reply.node)
             if reply.is_simulated:
                 context.on_simulated_reply(placement.deployment)
+            if reply.full_batch is not None:
+                context.on_full_batch(placement.deployment, reply.full_batch)
 
             # Take the costs first, since an invalid reply is billed too.
             busy_s = reply.busy_s

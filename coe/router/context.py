@@ -11,6 +11,7 @@ from typing import Any, Protocol, TypeVar
 from coe.router.cold_start import ColdTiers
 from coe.router.demand import DemandMeter
 from coe.router.queries import Call, CostTracker, Item, MemberReply, Query
+from coe.types.batch_times import TimedBatch
 from coe.types.cascades import ProbabilityScale
 from coe.types.outages import VoterOutage
 from coe.types.records import Answer, Record
@@ -144,6 +145,8 @@ class RouterContext:
     """Receives the deployment and the node of each reply."""
     on_simulated_reply: Callable[[str], None] = lambda _deployment: None
     """Receives the deployment of each reply whose replica only imitates its device."""
+    on_full_batch: Callable[[str, TimedBatch], None] = lambda _deployment, _batch: None
+    """Receives the deployment and the `full_batch` of each reply that has one."""
     on_batch_start: Callable[[int, Sequence[float]], None] = lambda _tier, _waited_s: None
     """Receives the tier of each batch, and the time that each of its queries spent in the queue."""
     on_test_queries: Callable[[int, int], None] | None = None

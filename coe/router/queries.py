@@ -14,6 +14,7 @@ import numpy as np
 from coe.cascade.class_probabilities import calibrated_probabilities
 from coe.errors import InvalidInput
 from coe.types import ABSTAINED, MISSING_VOTE, BoolArray, FloatArray, IntArray, Placement, Probabilities, Tokens
+from coe.types.batch_times import TimedBatch
 from coe.types.cascades import ProbabilityScale
 from coe.types.outages import VoterOutage
 from coe.types.records import Answer
@@ -115,6 +116,8 @@ class MemberReply(NamedTuple):
     """The rows of the batch whose text exceeded the token limit of one of the replica's models."""
     is_simulated: bool = False
     """Whether the replica only imitates its device, so that `busy_s` says nothing about that."""
+    full_batch: TimedBatch | None = None
+    """The replica's time for a full batch, if it has measured that."""
 
 
 Call = Callable[[Placement, Batch], Awaitable[MemberReply]]

@@ -1,7 +1,7 @@
 """Applies what services have measured to a request's profiles and sample. `coe.scheduler.evidence` collects it.
 
-- A model's profile on a measured device keeps its shape, and is scaled to the measured times. Beyond the measured
-  batch sizes, the nearest factor is extrapolated.
+- A model's profile on a measured device is scaled to the measured times. It keeps the estimate's margin of error while
+  its full batches have the estimated time for lack of evidence.
 - Its profiles on other devices remain estimates. If it was slower than estimated, they are raised by the same factor:
   otherwise each new plan would flee to the next device that has not been measured. They are never lowered.
 - The sample's rows are reweighted until as many of them escalate as the service's queries did.
@@ -21,7 +21,7 @@ from coe.cost.capacity import as_served
 from coe.cost.estimate import HEADROOM
 from coe.cost.item_work import batch_times_s, planned_profiles
 from coe.cost.shared_replicas import placement_profile
-from coe.report.speeds import TOLERANCE
+from coe.report.speeds import TOLERANCE, is_deviation
 from coe.types import BatchTiming, FloatArray, Placement, Plan, Prices, Profile, Profiles
 from coe.types.hardware import TimingOrigin
 from coe.types.observations import BatchCurve, ObservedReach, ObservedTiming
@@ -176,16 +176,23 @@ def _measured_profile(profile: Profile, observed: ObservedTiming) -> Profile:
 
     smallest_measured, largest_measured = observed.batch_range
     tail_factor = max(HEADROOM, observed.tail_factor)
+    keeps_margin = not observed.has_full_batches and not is_deviation(float(factors[-1]), 0.0)
 
     def corrected(size: int) -> BatchTiming:
         timing = _scaled_timing(_timing_at(profile, size), float(slowdown_at(observed, profile, size)))
         origin: TimingOrigin = "measured" if smallest_measured <= size <= largest_measured else "extrapolated"
-        return timing.model_copy(update={"latency_p99_s": tail_factor * timing.latency_p50_s, "origin": origin})
+        p99_s = timing.latency_p99_s if keeps_margin and size > largest_measured else tail_factor * timing.latency_p50_s
+        return timing.model_copy(update={"latency_p99_s": p99_s, "origin": None if observed.is_inherited else origin})
 
     source = f"{observed.calls:,} {MEASURED_BY_SERVICE} with {describe_range(observed)}, ±{observed.error:.0%}"
-    facts = {"origin": "measured", "timed_on": None, "error_factor": None, "source": source, "date": observed.date}
+    facts = {"origin": "measured", "timed_on": None, "source": source, "date": observed.date}
+    if observed.is_inherited:
+        facts |= {"origin": "estimated", "source": f"scaled from {source}, for an earlier version or input size"}
+
     scaled = _scaled(profile, float(factors[-1]))
-    return scaled.model_copy(update={**facts, "timings": tuple(map(corrected, sorted(sizes)))})
+    error_factor = profile.error_factor if keeps_margin else None
+    timings = tuple(map(corrected, sorted(sizes)))
+    return scaled.model_copy(update={**facts, "error_factor": error_factor, "timings": timings})
 
 
 def _timing_at(profile: Profile, batch_size: int) -> BatchTiming:

@@ -10,12 +10,13 @@ import logging
 import os
 import random
 import time
-from collections import Counter
+from collections import Counter, defaultdict
 from collections.abc import Callable, Collection, Iterator, Mapping
 from contextlib import suppress
 from dataclasses import replace
 from functools import partial
 from pathlib import Path
+from statistics import median_high
 from typing import TYPE_CHECKING
 
 import numpy as np
@@ -57,6 +58,7 @@ from coe.serving.startup import Startup
 from coe.serving.surroundings import ClusterView, ModelAccess, ReplicaNodes
 from coe.serving.transport import NoReplica
 from coe.types import Plan
+from coe.types.batch_times import TimedBatch
 from coe.types.records import Answer, Record
 from coe.types.sums import HOUR_S, RouterFacts
 from coe.web.clock import now_s
@@ -127,6 +129,7 @@ class ActivePlan:
         self._peer_ids: Collection[str] = ()
         self._failure_counts: Counter[str] = Counter()  # by deployment
         self._last_errors: dict[str, tuple[float, str]] = {}  # member -> (time, message) of its last exception
+        self._full_batches: dict[str, set[TimedBatch]] = defaultdict(set)  # by deployment, one for each replica
 
         # Accounting.
         self.totals = self._build_totals()
@@ -291,6 +294,7 @@ class ActivePlan:
             on_call_success=self.readiness.answered,
             on_reply_from_node=self._recorder.note_node,
             on_simulated_reply=self._note_simulated,
+            on_full_batch=self._note_full_batch,
             on_test_queries=self._recorder.count_test_reach,
             on_first_decision=None if self._decisions is None else self._decisions.add,
             listener=tracing,
@@ -457,6 +461,14 @@ class ActivePlan:
         facts = self.totals.running.facts
         if deployment not in facts.simulated:
             self._store_facts(replace(facts, simulated=(*facts.simulated, deployment)))
+
+    def _note_full_batch(self, deployment: str, batch: TimedBatch) -> None:
+        if batch in self._full_batches[deployment]:
+            return
+
+        self._full_batches[deployment].add(batch)
+        medians = tuple((name, median_high(batches)) for name, batches in self._full_batches.items())
+        self._store_facts(replace(self.totals.running.facts, full_batches=medians))
 
     def _note_startup(self) -> None:
         if not self._startup.is_past:

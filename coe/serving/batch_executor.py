@@ -10,6 +10,7 @@ import time
 from collections.abc import Callable, Sequence
 from functools import partial
 from itertools import accumulate
+from statistics import median
 
 import numpy as np
 
@@ -18,6 +19,7 @@ from coe.members.devices.assignment import CPU, Device, is_out_of_memory
 from coe.members.interface import ServerLost
 from coe.router.queries import DeviceLost, MemberReply
 from coe.serving.gpu_turns import GpuTurns
+from coe.types.batch_times import TimedBatch
 
 log = logging.getLogger("coe.member")
 
@@ -25,6 +27,10 @@ MAX_FAILURES = 3
 """The number of items at the start of a batch that must fail alone before the model counts as broken."""
 
 MAX_ERROR_CHARS = 300
+
+TIMED_BATCHES = 5
+MAX_TIMING_S = 2.0
+"""The time after which a starting replica begins no further one of them."""
 
 _GPU_ERROR = re.compile(r"cuda|cudnn|cublas|same device|hip error", re.IGNORECASE)
 
@@ -53,9 +59,26 @@ class BatchExecutor:
         self._node = node
         self._probe = probe
         self._simulated_s = simulated_s
+        self._full_batch: TimedBatch | None = None
 
         shares_gpu = device.gpu and device.share < 1
         self._turns = GpuTurns(os.environ.get("CUDA_VISIBLE_DEVICES", "")) if shares_gpu else None
+
+    def time_full_batch(self, runner: Checked, batch: Batch) -> None:
+        """Run a warm model on a full batch a few times. Later replies carry the median time, unless the model fails."""
+
+        def work() -> MemberReply:
+            return MemberReply(runner.ask(batch.copy()).probs, busy_s=0.0)
+
+        times_s: list[float] = []
+        try:
+            while len(times_s) < TIMED_BATCHES and sum(times_s) < MAX_TIMING_S:
+                times_s.append(self.timed(work, len(batch)).busy_s)
+        except Exception as error:  # the batch is synthetic
+            log.warning("could not time a full batch: %s", error_line(error))
+            return
+
+        self._full_batch = TimedBatch(len(batch), median(times_s))
 
     def run(self, runner: Checked, batch: Batch) -> MemberReply:
         """Return a model's reply to a batch, with the busy time."""
@@ -87,7 +110,8 @@ class BatchExecutor:
             shares = 1.0 if self._turns is None else self._turns.end() / self.device.share
 
         busy_s = shares * (time.perf_counter() - start_s)
-        return reply._replace(busy_s=busy_s, node=self._node, is_simulated=self._simulated_s is not None)
+        is_simulated = self._simulated_s is not None
+        return reply._replace(busy_s=busy_s, node=self._node, is_simulated=is_simulated, full_batch=self._full_batch)
 
     def _untimed_reply(self, runner: Checked, batch: Batch) -> MemberReply:
         outputs = self.predict(runner, batch)

@@ -26,7 +26,7 @@ from coe.router.queries import MemberReply
 from coe.serving.batch_executor import BatchExecutor
 from coe.serving.gpu_layout import GpuReservation
 from coe.serving.logs import write_to_serves_log
-from coe.serving.model_loading import check_outputs, loaded, replica_device
+from coe.serving.model_loading import can_time_full_batch, check_outputs, loaded, replica_device
 from coe.serving.pipeline import build_pipeline
 from coe.serving.replica_server import PredictBatch, ReplicaServer
 from coe.serving.transport import Address
@@ -77,7 +77,11 @@ class MemberReplica:
         has_preprocessing = pool.is_picture or pool.member(placement.member).tokenization == "pipelined"
         if placement.shared or (has_preprocessing and executor.device.gpu):
             return build_pipeline(self._load_model, pool, placement, executor).submit
-        return partial(executor.run, self._load_model(placement.member))
+
+        runner = self._load_model(placement.member)
+        if can_time_full_batch(pool, placement, executor.device):
+            executor.time_full_batch(runner, blank_batch(pool, placement.batch_size))
+        return partial(executor.run, runner)
 
     def _load_model(self, name: str) -> Checked:
         """Load and warm up one model, and run its self-check."""

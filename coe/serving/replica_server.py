@@ -457,6 +457,8 @@ class RouterSocket:
                 head["truncated"] = outcome.truncated
             if outcome.is_simulated:
                 head["simulated"] = True
+            if outcome.full_batch is not None:
+                head["full_batch"] = list(outcome.full_batch)
             if outcome.model_shares is not None:
                 head |= {"model_shares": outcome.model_shares, "model_errors": outcome.model_errors}
             self.send_message(head, outcome.probs)

@@ -19,6 +19,7 @@ from coe.router.balancing import ROUTER, Balancer, ReplicaSubset, replica_subset
 from coe.router.queries import Call, DeviceLost, MemberReply, Withdrawn
 from coe.serving.wire import REPLY_KEYS, WITHDRAWN, Malformed, Message, ReplicaClosing, RouterEnd
 from coe.types import Placement
+from coe.types.batch_times import TimedBatch
 from coe.utils.backoff import Backoff
 
 log = logging.getLogger("coe.router")
@@ -455,6 +456,7 @@ class ReplicaConnection:
                 model_errors=head.get("model_errors"),
                 truncated=head.get("truncated", ()),
                 is_simulated=head.get("simulated", False),
+                full_batch=TimedBatch(*head["full_batch"]) if "full_batch" in head else None,
             )
             reply.set_result(member_reply)
 

@@ -11,6 +11,13 @@ _TIME_CLASSES = 100
 _SHORTEST_S = 1e-6
 
 
+class TimedBatch(NamedTuple):
+    """The busy time of a full batch, which a replica has run after its warm-up."""
+
+    items: int
+    busy_s: float
+
+
 class Cell(NamedTuple):
     """The sums of calls with about the same batch size and duration."""
 

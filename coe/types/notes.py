@@ -143,6 +143,7 @@ InfoCode = Literal[
     "log_status",
     "plan_change",
     "measured_timings",
+    "awaiting_evidence",
     "spare_timing",
     "server_speed_estimated",
     "model_waits",

@@ -2,11 +2,11 @@
 
 from __future__ import annotations
 
-from typing import Annotated, Literal
+from typing import Annotated, ClassVar, Literal, Self
 
-from pydantic import Field
+from pydantic import Field, model_validator
 
-from coe.types.base import Day, Fraction, FrozenModel, Name, NotNegative, Positive, PositiveCount
+from coe.types.base import Day, ExtendedModel, Fraction, FrozenModel, Name, NotNegative, Positive, PositiveCount
 from coe.types.cascades import Cascade
 
 
@@ -30,22 +30,28 @@ class BatchCurve(FrozenModel):
     is_baseline: bool = False
 
 
-class ObservedTiming(FrozenModel):
+class ObservedTiming(ExtendedModel):
     """A model's time on one kind of device, as a service has measured it.
 
     Attributes:
         member: The model's name.
         accelerator: The device's name in profiles.
-        model_version: The fingerprint of the model that was measured, with the options that affect its speed.
-        batch_sizes: Increasing batch sizes, each the mean of a group of calls.
+        model_version: The fingerprint of the model that `seconds` holds for, with the options that affect its speed.
+        batch_sizes: Increasing batch sizes. The times of those outside `batch_range` are inferred.
         seconds: The time of a whole device for each of them.
         batch_range: The smallest and the largest batch size that was measured.
         tail_factor: The 99th percentile of a call's time, as a multiple of the median.
         calls: The number of calls behind it.
         error: The relative uncertainty at the largest batches: the 95% confidence interval, or that of a shared device.
         date: The day of the last of those calls.
+        ratios: Each time as a multiple of its estimate, which carries over to another version or input size. Release
+            0.9.0 stored none.
+        item_size: The mean length of the rows that `seconds` holds for; None if all inputs have one size.
+        is_inherited: Whether the measurement is of another version or input size, so that the times are estimates.
+        has_full_batches: Whether the measured batches show the throughput of the planned ones.
     """
 
+    added: ClassVar[tuple[str, ...]] = ("ratios", "item_size", "is_inherited", "has_full_batches")
     member: Name
     accelerator: Name
     model_version: str
@@ -56,20 +62,41 @@ class ObservedTiming(FrozenModel):
     calls: PositiveCount
     error: NotNegative
     date: Day
+    ratios: tuple[Positive, ...] = ()
+    item_size: Positive | None = None
+    is_inherited: bool = False
+    has_full_batches: bool = True
+
+    @model_validator(mode="after")
+    def _check_lengths(self) -> Self:
+        if len(self.seconds) != len(self.batch_sizes) or len(self.ratios) not in (0, len(self.batch_sizes)):
+            raise ValueError("seconds and ratios must have one value for each of batch_sizes")
+        return self
 
 
-class ObservedReach(FrozenModel):
+class ObservedReach(ExtendedModel):
     """The share of a service's queries that reached each tier of its cascade.
 
     Attributes:
         cascade: The cascade. Its certificate identifies the rows and predictions whose shares this replaces.
         reach: The share for each tier; the first is 1.
         queries: The number of queries behind it.
+        rows: The fingerprint of the project's data. The shares carry over to other model versions on the same data.
+        expected: The shares on that data. Release 0.9.0 stored neither.
     """
 
+    added: ClassVar[tuple[str, ...]] = ("rows", "expected")
     cascade: Cascade
     reach: tuple[Fraction, ...]
     queries: PositiveCount
+    rows: str = ""
+    expected: tuple[Fraction, ...] = ()
+
+    @model_validator(mode="after")
+    def _check_lengths(self) -> Self:
+        if len(self.reach) != len(self.cascade.tiers) or len(self.expected) not in (0, len(self.reach)):
+            raise ValueError("reach and expected must have one share for each tier of the cascade")
+        return self
 
 
 class Observations(FrozenModel):

@@ -10,7 +10,7 @@ from typing import TypeVar
 import numpy as np
 
 from coe.types.base import FloatArray
-from coe.types.batch_times import BatchTimes
+from coe.types.batch_times import BatchTimes, TimedBatch
 from coe.types.records import Audit, Auditing, NodeSpan
 from coe.types.shift import ShiftStatus
 
@@ -179,11 +179,13 @@ class RouterFacts:
         startup: The time from its start until all models had loaded; None if they were running, or are still loading.
         simulated: The deployments whose replicas only imitate their device.
         shift: The state of the shift alert; None if the plan has none.
+        full_batches: The deployments whose replicas have timed full batches, each with the median result.
     """
 
     startup: Period | None = None
     simulated: tuple[str, ...] = ()
     shift: ShiftStatus | None = None
+    full_batches: tuple[tuple[str, TimedBatch], ...] = ()
 
 
 @dataclass(frozen=True)

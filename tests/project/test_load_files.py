@@ -15,6 +15,7 @@ from coe.project.folder import ProjectFolder
 from coe.project.load.curve import project_load
 from coe.project.rollout import not_served
 from coe.project.traces import read_trace
+from coe.storage.versioned import write_fields
 from coe.types.records import Answer, NodeSpan
 
 START = datetime(2026, 3, 2, 23, 30, tzinfo=UTC)
@@ -274,6 +275,19 @@ def test_a_further_hour_changes_the_planned_load_only_if_it_differs(tmp_path, ga
 
     assert first.rate_per_s == pytest.approx([0.1, 0.1])
     assert second.rate_per_s == pytest.approx([0.1, *rates_per_s])
+
+
+@pytest.mark.parametrize(("hours", "peak_per_s"), [(8, 5.0), (24, 0.01)])
+def test_the_planned_load_falls_only_after_a_whole_day(tmp_path, hours, peak_per_s):
+    start_s = START.timestamp() + 1800
+    answers = [Answer(str(t), start_s + t, start_s + t + 0.1, 0, 0, 1.0, False) for t in range(0, 3600 * hours, 100)]
+    span = NodeSpan("cpu", 1, 1.0, start_s, start_s + 3600 * hours)
+    write_ledger(tmp_path / ".coe/ledger/a.jsonl", "a" * 64, start_s, [*answers, span])
+    write_fields(
+        tmp_path / ".coe/ledger-load.json", {"hours_s": [start_s - 7200, start_s - 3600], "rate_per_s": [4, 5]}
+    )
+
+    assert project_load(project_with(tmp_path, "ledger")).peak_per_s == pytest.approx(peak_per_s)
 
 
 @pytest.mark.parametrize("ratio", [1.01, 3, 100])

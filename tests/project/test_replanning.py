@@ -15,12 +15,17 @@ from prometheus_client.parser import text_string_to_metric_families
 import coe
 from benchmarks.classifiers.virtual_service import LOAD_PER_S, VirtualService, write_project
 from coe.errors import InvalidInput
+from coe.ledger import write_ledger
+from coe.project.classifiers.live.observing import served_hours
 from coe.project.classifiers.serve.replanned import plan_for_update
+from coe.project.classifiers.shared_results import SHARED_RESULTS, adopt_results, read_results
 from coe.project.on_cluster import remember, remote_ledger, update_command
 from coe.project.opening import kind_of
 from coe.project.statement import statement
 from coe.report.money import monthly
 from coe.router.queries import MemberReply
+from coe.types.batch_times import TimedBatch
+from coe.types.records import NodeSpan
 from tests.journeys.commands import run
 
 pytestmark = pytest.mark.slow
@@ -39,6 +44,7 @@ class TimedService(VirtualService):
         self.item_s = item_s
         self.is_simulated = is_simulated
         self.is_voter_down = False
+        self.full_batch = None
         self._rng = np.random.default_rng(round(age_s))
         super().__init__(project, age_s)
         remember(project.cache, self.router.plan)
@@ -50,7 +56,9 @@ class TimedService(VirtualService):
         busy_s = len(batch) * self.item_s * self._rng.lognormal(0, 0.05) if placement.member == "large" else 0.0003
         async with self._replicas[placement.deployment]:
             await asyncio.sleep(busy_s)
-        return MemberReply(self._models[placement.member](batch), busy_s, is_simulated=self.is_simulated)
+        return MemberReply(
+            self._models[placement.member](batch), busy_s, is_simulated=self.is_simulated, full_batch=self.full_batch
+        )
 
 
 def scores(count, spread=1.4):
@@ -179,15 +187,53 @@ def test_written_timings_are_obeyed_with_a_warning_whose_remedy_works(template, 
     assert monthly(corrected.plan).usd < monthly(first).usd
 
 
-def test_measurements_of_an_earlier_model_are_not_used(project):
+def test_measurements_are_the_estimates_of_the_next_version(project):
     first = project.plan()
-    serve(project, PLANNED_S / 3)
-    assert project.check().plan.nodes != first.nodes
+    serve(project, 1.5 * PLANNED_S, spread=0.9)
+    grown = project.check().plan
+    assert monthly(grown).usd > monthly(first).usd
+
+    # The ledger is gone, as in a clone that has only the service's record.
+    shutil.rmtree(project.cache.path("ledger"))
+    shared = read_results(project.cache)
+    for name in ("observations.json", SHARED_RESULTS):
+        project.cache.path(name).unlink()
+    adopt_results(project.cache, shared)
 
     models = project.folder / "score_models.py"
-    models.write_text(models.read_text().replace("x[:, 1])", "x[:, 1] * 1.0)"))
+    models.write_text(models.read_text().replace("x[:, 1])", "x[:, 1] * 1.1)") + "# The classes are fraud and none.\n")
     check = run(project.folder, "check", "--json").json()
-    assert check["machines"] == {node.node_type: node.count for node in first.nodes}
+
+    assert check["machines"] == {node.node_type: node.count for node in grown.nodes}
+    assert any("planned at 1.5x its estimate" in note["text"] for note in check["notes"])
+
+
+def test_an_easy_night_after_an_update_does_not_cut_the_fleet(project):
+    first = project.plan()
+    serve(project, PLANNED_S, queries=4000, spread=8, age_s=6 * 3600)
+    assert "waits for a whole daily cycle" in " ".join(str(project.check()).split())
+
+    serve(project, PLANNED_S, queries=4000, age_s=4 * 3600)
+    project = edit(project.folder, "p99: 5 s", "p99: 5.1 s")
+    serve(project, PLANNED_S, queries=4000, spread=8)
+
+    assert project.check().plan.nodes == first.nodes
+
+
+def test_the_replicas_full_batches_and_idle_hours_reach_the_check(project):
+    service = TimedService(project, PLANNED_S)
+    for busy_s in (1.0, 9.0, 2.0):
+        service.full_batch = TimedBatch(8, busy_s)
+        service.send(scores(200), 10)
+    service.stop()
+
+    (hour, *_) = served_hours(project)
+    assert {batch for _, batch in hour.facts.full_batches} == {TimedBatch(8, 2.0)}
+
+    start_s = (hour.end_s // 3600 - 10) * 3600
+    span = NodeSpan("c7i.large", 1, 0.1, start_s, start_s + 3 * 3600)
+    write_ledger(project.cache.path("ledger") / "idle.jsonl", hour.plan.fingerprint(), start_s, [span])
+    assert sum(not hour.totals.requests for hour in served_hours(project)) == 3
 
 
 def test_replicas_that_imitate_their_device_measure_nothing(project):

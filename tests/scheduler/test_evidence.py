@@ -79,10 +79,10 @@ def test_a_plan_that_slowed_a_model_down_does_not_come_back(planned):
     crowded = traffic_of(planned, 1.4)
     known = project.observe(Observations(), [crowded])
 
-    next_day = project.observe(known, [traffic_of(planned, 1.0, end_s=DAY_S), crowded])
+    next_day = project.observe(known, [crowded, traffic_of(planned, 1.0, end_s=DAY_S)])
     assert slowdowns(planned, next_day)["T4"] == pytest.approx(1.4, rel=0.08)
 
-    much_later = project.observe(known, [traffic_of(planned, 1.0, end_s=40 * DAY_S), crowded])
+    much_later = project.observe(known, [crowded, traffic_of(planned, 1.0, end_s=40 * DAY_S)])
     assert slowdowns(planned, much_later)["T4"] == pytest.approx(1, rel=0.08)
 
 

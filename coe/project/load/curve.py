@@ -14,7 +14,7 @@ from coe.errors import InvalidInput, Problem
 from coe.project.folder import ProjectFolder
 from coe.project.load.exports import Series, read_series
 from coe.project.load.intervals import MAX_BINS, MIN_BIN_S, intervals_of
-from coe.project.load.ledger import is_ledger_path, read_ledger_series, steady_series
+from coe.project.load.ledger import is_ledger_path, planned_series, read_ledger_series
 from coe.project.load.settings import LEDGER, LoadSettings
 from coe.project.load.summing import Part, add_up, covered_seconds
 from coe.project.load.units import ARRIVALS, COUNT, COUNTER, Unit, fits_values, is_rising, parse_unit, unit_in_name
@@ -54,7 +54,7 @@ def project_load(project: ProjectFolder) -> LoadCurve:
         return read_load(project.folder / settings.file, settings)
 
     path = project.cache.path(LEDGER)
-    return _curve_of(path, [steady_series(project.cache, read_ledger_series(path))], settings, is_ledger=True)
+    return _curve_of(path, [planned_series(project.cache).series], settings, is_ledger=True)
 
 
 def read_load(path: Path, settings: LoadSettings) -> LoadCurve:

@@ -64,8 +64,9 @@ def describe_deviations(plan: Plan, speeds: Sequence[Speed], reach: Reach | None
     """Yield a clause for each speed and each share of escalations that differs from the plan's."""
     for speed in speeds:
         if speed.deviates:
+            factor = significant(speed.all_slowdowns[-1].factor, 2)
             placement = speed.placement
-            yield f"{placement.label} on {placement.node_type} takes {significant(speed.factor, 2)}x its planned time"
+            yield f"{placement.label} on {placement.node_type} takes {factor}x its planned time"
 
     for tier in [] if reach is None else reach.deviating_tiers(plan.stats.reach):
         assert reach is not None
@@ -91,7 +92,7 @@ def speed_rows(speeds: Sequence[Speed]) -> tuple[MeasuredSpeed, ...]:
 
 def _work_factors(plan: Plan, speeds: Sequence[Speed], reach: Reach | None) -> dict[str, float]:
     """Return each deployment's work per query as a multiple of the planned one, which is 1 within the noise."""
-    slowdowns = {speed.placement.deployment: speed.factor for speed in speeds if speed.deviates}
+    slowdowns = {s.placement.deployment: s.full_batch.factor for s in speeds if s.full_batch.differs_from(1.0)}
     escalations = {}
     if reach is not None:
         tiers = [tier for tier in reach.deviating_tiers(plan.stats.reach) if plan.stats.reach[tier]]

@@ -72,7 +72,8 @@ def live_view(
     plan = running.plan
     total = running.total()
     is_simulated = router == SIMULATED_ROUTER
-    speeds = [] if is_simulated else measure_speeds(plan, total.calls, running.facts.simulated)
+    facts = running.facts
+    speeds = [] if is_simulated else measure_speeds(plan, total.calls, facts.simulated, full_batches=facts.full_batches)
     advice = None if is_simulated else _replanning(running, speeds, now_s)
     audits = audits or audits_so_far(running)
 

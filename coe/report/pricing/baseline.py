@@ -69,7 +69,7 @@ class Comparison:
 
 def speeds_in(plan: Plan, usage: Usage) -> list[Speed]:
     """Return the speeds of a plan's deployments in a window."""
-    return measure_speeds(plan, usage.totals.calls, usage.facts.simulated)
+    return measure_speeds(plan, usage.totals.calls, usage.facts.simulated, full_batches=usage.facts.full_batches)
 
 
 def compare(plan: Plan, usage: Usage, usd: float, speeds: Sequence[Speed] | None = None) -> Comparison:

@@ -56,7 +56,7 @@ def with_measured_baseline(plan: Plan, speeds: Sequence[Speed], load_per_s: floa
         return MeasuredBaseline(plan)
 
     speed = max(own, key=lambda speed: (_is_baseline_device(plan, baseline, speed), speed.calls))
-    factor = speed.factor if speed.slowdowns[-1].differs_from(1.0, _NOISE) else 1.0
+    factor = speed.full_batch.factor if speed.full_batch.differs_from(1.0, _NOISE) else 1.0
     device = plan.device(speed.placement)
     device_name = device.accelerator if device.accelerators_per_node else device.node_type
     measured = baseline.model_copy(update={"measured_on": device_name})
@@ -162,7 +162,7 @@ def _on_measured_nodes(plan: Plan, baseline: Baseline, speed: Speed, load_per_s:
     placement = speed.placement
     offer = plan.offer(placement.node_type)
     work = (plan.stats.work or {}).get(placement.member, RelativeWork()).network
-    query_s = speed.factor * placement.full_s / placement.batch_size / work
+    query_s = speed.full_batch.factor * placement.full_s / placement.batch_size / work
 
     replicas_per_node = math.floor(plan.device(placement).devices_per_node / placement.reserved_share)
     node_per_s = replicas_per_node * plan.workload.target_utilisation / query_s
@@ -182,7 +182,7 @@ def _on_measured_nodes(plan: Plan, baseline: Baseline, speed: Speed, load_per_s:
     sizes = range(1, nodes(peak_per_s) - spare + 1)
     steps = tuple((size * node_per_s, offer.usd_per_hour * (size + spare)) for size in sizes)
     moved = baseline.model_copy(update={"node_type": offer.node_type, "nodes": nodes(peak_per_s)})
-    return _repriced(plan, moved, speed.factor, rent, steps, load_per_s)
+    return _repriced(plan, moved, speed.full_batch.factor, rent, steps, load_per_s)
 
 
 # --- The plan's fields ---

@@ -126,6 +126,8 @@ class Totals:
         starting: Those of the service's start-up, which no other figure includes.
         degraded: The answers that lacked a vote.
         without: The answers of each reduced cascade, by its absent voters.
+        test_requests: The queries of test traffic. Only hourly sums know them.
+        test_reach: Those that reached each tier.
         calls: The calls, by tier, model and instance type.
     """
 
@@ -135,6 +137,8 @@ class Totals:
         self.starting = 0
         self.degraded = 0
         self.without: Counter[str] = Counter()
+        self.test_requests = 0
+        self.test_reach: Counter[int] = Counter()
         self.calls: dict[CallKey, CallTotals] = defaultdict(CallTotals)
 
     @property
@@ -146,6 +150,11 @@ class Totals:
     def requests(self) -> int:
         """All queries, including failed ones."""
         return self.answers + self.failed
+
+    @property
+    def client_requests(self) -> int:
+        """The queries without test traffic."""
+        return max(0, self.requests - self.test_requests)
 
     @property
     def fee_usd(self) -> float:
@@ -173,6 +182,8 @@ class Totals:
         self.starting += hour.starting
         self.degraded += hour.degraded
         self.without.update(hour.without)
+        self.test_requests += hour.test_requests
+        self.test_reach.update(hour.test_reach)
         for tier, count in hour.answered.items():
             self.answered[tier] += count
 
@@ -185,6 +196,8 @@ class Totals:
         self.starting += other.starting
         self.degraded += other.degraded
         self.without.update(other.without)
+        self.test_requests += other.test_requests
+        self.test_reach.update(other.test_reach)
         for tier, count in enumerate(other.answered):
             self.answered[tier] += count
 

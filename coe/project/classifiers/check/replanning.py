@@ -21,7 +21,7 @@ from coe.project.on_cluster import last_served
 from coe.report import formatting
 from coe.report.money import SAME, dollars, monthly
 from coe.report.pricing.timeline import is_autoscaled, is_stand_in
-from coe.report.speeds import is_deviation
+from coe.report.speeds import TOLERANCE, is_deviation
 from coe.scheduler.corrections import batch_curves, corrected_profiles, describe_range, is_written, slowdown_at
 from coe.scheduler.request import PlanRequest
 from coe.scheduler.schedule import schedule
@@ -47,6 +47,7 @@ def replanning_notes(project: ProjectFolder, stages: Stages, plan: Plan, request
 
     if plan.observations is not None:
         yield from _measured_notes(plan, plan.observations.timings)
+        yield from _awaited_batches(plan, plan.observations.timings)
     yield from _contradictions(stages, plan, request)
 
 
@@ -57,7 +58,10 @@ def _plan_change(served: Plan, plan: Plan, reasons: Sequence[str]) -> Note:
     running_usd, usd = monthly(served).usd, monthly(plan).usd
     is_same_cost = abs(usd - running_usd) <= SAME * running_usd
     running = f"Running plan: {dollars(running_usd)} a month, on {node_list(served)}."
-    reason = f"Reason: {'; '.join(reasons or ['the service has confirmed the estimates, which now need no margin'])}."
+
+    is_inherited = plan.observations is not None and any(timing.is_inherited for timing in plan.observations.timings)
+    confirmed = "the service has confirmed the estimates, which now need no margin"
+    reason = f"Reason: {'; '.join(reasons or ['a model or the data has changed' if is_inherited else confirmed])}."
 
     change = partial(Note, "plan_change", running_usd=running_usd, usd=usd, reasons=reasons)
     if is_same_cost and _layout(served) == _layout(plan):
@@ -100,7 +104,7 @@ def _timing_reasons(served: Plan, plan: Plan, profiles: Profiles) -> Iterator[st
         if timing is None or (curve := measured.get(placement.deployment)) is None:
             continue
 
-        size = min(timing.batch_sizes[-1], placement.batch_size)
+        size = min(timing.batch_range[1], placement.batch_size)
         planned = expected.get(placement.deployment)
         planned_s = placement.batch_s(size) if planned is None else _at_its_share_s(served, placement, planned, size)
         measured_s = _at_its_share_s(served, placement, curve, size)
@@ -160,8 +164,14 @@ def _measured_notes(plan: Plan, timings: Sequence[ObservedTiming]) -> Iterator[N
             name = placement.member
             timing = by_device.get((name, HOSTED))
 
-        if timing is not None:
+        if timing is not None and timing.is_inherited:
+            ratio = significant(timing.ratios[-1], 2)
+            unmeasured.append(
+                f"{name} (planned at {ratio}x its estimate, as measured before the model or data changed)"
+            )
+        elif timing is not None:
             beyond = f", extrapolated to {placement.batch_size}" if placement.batch_size > timing.batch_range[1] else ""
+            beyond = beyond if timing.has_full_batches else "; larger ones are estimates"
             measured.append(f"{name} ({describe_range(timing)}, ±{timing.error:.0%}{beyond})")
         elif placement.api is None:
             unmeasured.append(name)
@@ -181,6 +191,19 @@ def _measured_notes(plan: Plan, timings: Sequence[ObservedTiming]) -> Iterator[N
         )
 
 
+def _awaited_batches(plan: Plan, timings: Sequence[ObservedTiming]) -> Iterator[Note]:
+    """Name the deployments whose speed-up in small batches may not hold for full ones."""
+    by_device = {(timing.member, timing.accelerator): timing for timing in timings if not timing.has_full_batches}
+    for placement in plan.placements:
+        timing = by_device.get((placement.member, plan.device(placement).accelerator))
+        if timing is not None and timing.ratios[-1] > (1 + TOLERANCE) * timing.ratios[0]:
+            yield Note(
+                "awaiting_evidence",
+                f"{placement.label} on {placement.node_type} was fast in {describe_range(timing)}. The plan waits for "
+                f"larger batches before it counts on that. To send the planned load: {Command('bench')}",
+            )
+
+
 def _contradictions(stages: Stages, plan: Plan, request: PlanRequest) -> Iterator[Note]:
     """Warn about written timings that the service contradicts, with the price of the plan for the measured ones."""
     observed = stages.timings.observed_timings()
@@ -190,7 +213,7 @@ def _contradictions(stages: Stages, plan: Plan, request: PlanRequest) -> Iterato
     for timing in observed:
         profile = profiles.find(timing.member, timing.accelerator)
         if profile is not None and is_written(profile):
-            factor = float(slowdown_at(timing, profile, timing.batch_sizes[-1]))
+            factor = float(slowdown_at(timing, profile, timing.batch_range[1]))
             if is_deviation(factor, 0.0):
                 device = "" if timing.accelerator == HOSTED else f" on {timing.accelerator}"
                 contradicted.append(f"{timing.member}{device} takes {significant(factor, 2)}x that time")

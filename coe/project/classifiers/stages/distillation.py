@@ -149,6 +149,11 @@ class Distillation:
         split_sizes.update(zip(names.tolist(), counts.tolist(), strict=True))
         return replace(held_out, found=replace(rows.found, splits=split_sizes))
 
+    @property
+    def rows_fingerprint(self) -> str:
+        """The fingerprint of the project's rows, which no model affects."""
+        return self._inputs.rows_fingerprint
+
     @cached_property
     def data_fingerprint(self) -> str:
         """The fingerprint of `data`, including the teacher's answers."""

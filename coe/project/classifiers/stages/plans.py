@@ -8,7 +8,6 @@ from dataclasses import dataclass, replace
 
 from coe.cascade.accuracy_bounds import most_accurate_first
 from coe.cascade.answer_profile import answer_profile
-from coe.cascade.certificates import is_certified_on
 from coe.data.column_examples import with_public_examples
 from coe.errors import Command, Infeasible
 from coe.project.cache import digest, file_digest
@@ -32,10 +31,11 @@ from coe.report.money import EXPLICIT_CASCADE, dollars, monthly
 from coe.scheduler.api import validate_certificates, validate_members
 from coe.scheduler.corrections import batch_curves, reweighted
 from coe.scheduler.effort import ADVICE_PROGRAMS, Effort, WorkBudget
-from coe.scheduler.evidence import REVISION
+from coe.scheduler.evidence import ITEM_SIZE, REVISION
 from coe.scheduler.floors import can_choose_floor
 from coe.scheduler.month import has_nodes_to_release, with_daily_cycle
 from coe.scheduler.plot_candidates import candidates_to_plot
+from coe.scheduler.reach_evidence import current_reaches
 from coe.scheduler.request import SPLIT, PlanRequest
 from coe.scheduler.schedule import PINNED_UTILIZATIONS, peak_plan, schedule
 from coe.scheduler.what_if import UTILIZATION_KEYS, apply_changes
@@ -144,13 +144,13 @@ class Plans:
         )
 
     def observed_reaches(self) -> tuple[ObservedReach, ...]:
-        """Return the service's stored escalation shares, unless the rows or the models have changed since."""
+        """Return the service's stored escalation shares, unless the data has changed since."""
         observations = stored_observations(self.project.cache)
         if observations is None or not observations.reaches:
             return ()
 
         sample = self.predictions.table().split(SPLIT)
-        return tuple(observed for observed in observations.reaches if is_certified_on(observed.cascade, sample))
+        return current_reaches(observations.reaches, sample, self.students.rows_fingerprint)
 
     def _observations(self) -> Observations | None:
         """Return the measurements that plans use, or None if there are none."""
@@ -265,6 +265,8 @@ class Plans:
             inputs["placement"] = digest(self.project.file.placement)
         if (observations := self._observations()) is not None:
             inputs["observations"] = observations.fingerprint()
+        if self.timings.item_size is not None:
+            inputs[ITEM_SIZE] = f"{self.timings.item_size:g}"
         for member in request.pool.members:
             if revision := self.predictions.revision(member.name):
                 inputs[REVISION.format(member.name)] = revision

@@ -49,6 +49,7 @@ from coe.project.file import CORE
 from coe.project.folder import ProjectFolder, announce, location
 from coe.scheduler.corrections import corrected_profiles, is_written
 from coe.scheduler.evidence import model_version
+from coe.scheduler.stored_timings import Estimates, current_timings
 from coe.storage import files
 from coe.students.training import text_encoder_recipe
 from coe.types import Member, Pool, Profile, Profiles
@@ -245,18 +246,21 @@ class Timings:
         return profiles
 
     def observed_timings(self) -> tuple[ObservedTiming, ...]:
-        """Return the service's stored measurements of the current models, on the devices that the project has."""
+        """Return the service's stored measurements, carried over to the current models and rows."""
         observations = stored_observations(self._project.cache)
         if observations is None or not observations.timings:
             return ()
 
-        versions = self.versions_for_speed()
-        profiles = self._cached_profiles()
-        return tuple(
-            timing
-            for timing in observations.timings
-            if timing.model_version == versions.get(timing.member) and _has_profile(timing, profiles)
-        )
+        return current_timings(observations.timings, self.estimates())
+
+    def estimates(self) -> Estimates:
+        """Return the current models' versions and uncorrected profiles, which measurements are compared with."""
+        return Estimates(self._cached_profiles(), self.versions_for_speed(), self.item_size)
+
+    @property
+    def item_size(self) -> float | None:
+        """The mean length of the rows that models are timed on; None if all inputs have one size."""
+        return None if self._students.pool.is_array else float(f"{self._row_length:.2g}") or None
 
     def applied_timings(self) -> tuple[ObservedTiming, ...]:
         """Return the `observed_timings` that no written timing overrules."""
@@ -518,14 +522,6 @@ class Timings:
     @cached_property
     def _row_length(self) -> float:
         return float(lengths(self._timer.rows).mean())
-
-
-def _has_profile(timing: ObservedTiming, profiles: Profiles) -> bool:
-    """Return whether a timing has a profile to correct. That of a deployment holds only for its planned batch."""
-    profile = profiles.find(timing.member, timing.accelerator)
-    if profile is None:
-        return False
-    return timing.accelerator != HOSTED or timing.batch_sizes == (profile.timings[-1].batch_size,)
 
 
 def _without_noise(stored: CoreTimes, new: CoreTimes) -> CoreTimes:

@@ -1,0 +1,225 @@
+"""A fleet grows on little evidence, and shrinks only on enough. The hours are constructed."""
+
+from __future__ import annotations
+
+from dataclasses import replace
+
+import pytest
+
+from benchmarks.planning.small_projects import TABLE, SmallProject, scaled_profiles
+from coe import machines
+from coe.report.sums.totals import Totals
+from coe.scheduler.corrections import batch_curves, corrected_profiles, seconds_at
+from coe.scheduler.evidence import ServedTraffic, served_version
+from coe.scheduler.reach_evidence import current_reaches, updated_reaches
+from coe.scheduler.request import SPLIT
+from coe.scheduler.schedule import schedule
+from coe.scheduler.stored_timings import Estimates, current_timings
+from coe.scheduler.timing_evidence import updated_timings
+from coe.types import BatchTiming, Cascade, Profiles, Tier
+from coe.types.batch_times import TimedBatch
+from coe.types.observations import Observations
+from coe.types.records import BatchRun
+from coe.types.shift import ShiftStatus
+from coe.types.sums import HOUR_S, RouterFacts
+from tests import factories
+
+pytestmark = pytest.mark.slow
+
+SAMPLE = TABLE.split(SPLIT)
+LOAD_PER_S = 1000
+FULL = 32
+FULL_S = 0.128
+LAUNCH_S = 0.032
+"""The estimated time of the large model for up to 8 items, which the host's launches limit."""
+
+
+def profile(member, device, seconds):
+    timings = tuple(BatchTiming(batch_size=n, latency_p50_s=s, latency_p99_s=1.5 * s) for n, s in seconds.items())
+    changes = {"timings": timings, "origin": "estimated", "error_factor": 1.5}
+    return factories.profile(member, device, 1.0, memory_gib=0.2).model_copy(update=changes)
+
+
+@pytest.fixture(scope="module")
+def planned():
+    """A plan whose large model has whole T4s and full batches, and its estimates."""
+    prices = machines(["aws/g4dn.xlarge", "aws/c7i.xlarge"])
+    small = profile("small", prices.offer("c7i.xlarge").accelerator, {1: 0.0002, 64: 0.001})
+    profiles = Profiles(profiles=(small, profile("large", "T4", {1: LAUNCH_S, 8: LAUNCH_S, FULL: FULL_S})))
+
+    cascade = Cascade(tiers=(Tier(members=("small",), rule="score", threshold=0.7), Tier(members=("large",))))
+    plan = schedule(
+        SmallProject(cascade, profiles, prices, factories.workload(rate_per_s=LOAD_PER_S, latency_s=3)).request
+    )
+
+    first, last = plan.placements
+    plan = plan.model_copy(update={"placements": (first, last.model_copy(update={"share": 1.0, "batch_size": FULL}))})
+    plan = plan.model_copy(update={"batch_curves": batch_curves(plan, profiles)})
+    return plan, Estimates(profiles, {name: served_version(plan, name) for name in cascade.members})
+
+
+def in_turn(hours):
+    return [replace(hour, end_s=number * HOUR_S + hour.duration_s) for number, hour in enumerate(hours)]
+
+
+# --- Timings ---
+
+
+def timed_hour(plan, items, busy_s, **fields):
+    totals = Totals(2)
+    totals.calls[1, "large", "g4dn.xlarge"].times.add(items, busy_s, calls=1000)
+    return ServedTraffic(plan, totals, 0.0, **fields)
+
+
+def large_profile(estimates, timings):
+    return corrected_profiles(estimates.profiles, timings).find("large", "T4")
+
+
+def full_batch_s(estimates, timings):
+    return float(seconds_at(large_profile(estimates, timings), FULL))
+
+
+@pytest.mark.parametrize(
+    ("launches", "timed_at_start", "expected"),
+    [
+        pytest.param(0.5, None, 1.0, id="fast single items prove nothing"),
+        pytest.param(2.0, None, 2.0, id="slow ones count until full batches are known"),
+        pytest.param(2.0, 1.0, 1.0, id="a slow host is no slow GPU"),
+        pytest.param(1.0, 0.5, 0.5, id="fast kernels"),
+        pytest.param(0.5, 2.0, 2.0, id="slow kernels behind a fast host"),
+    ],
+)
+def test_quiet_minutes_with_batches_of_one(planned, launches, timed_at_start, expected):
+    plan, estimates = planned
+    timed = ((plan.placements[-1].deployment, TimedBatch(FULL, timed_at_start * FULL_S)),) if timed_at_start else ()
+    quiet = timed_hour(plan, 1, launches * LAUNCH_S, duration_s=120, facts=RouterFacts(full_batches=timed))
+
+    timings = updated_timings((), [quiet], estimates)
+
+    assert seconds_at(large_profile(estimates, timings), [1, FULL]) == pytest.approx(
+        [launches * LAUNCH_S, expected * FULL_S]
+    )
+    assert (large_profile(estimates, timings).error_factor == 1.5) == (launches < 1 and not timed)
+    assert updated_timings(timings, [quiet], estimates) == timings
+
+
+@pytest.mark.parametrize(
+    ("pattern", "is_slow"),
+    [
+        pytest.param("m" + "." * 6, False, id="a slow minute passes"),
+        pytest.param("." * 30 + "m", True, id="a slowdown counts while it goes on"),
+        pytest.param("." * 100 + "SS" + "." * 12, True, id="two slow hours count for a day"),
+        pytest.param("." * 100 + "SS" + "." * 25, False, id="but no longer"),
+        pytest.param(("SS" + "." * 22) * 5 + "." * 48, True, id="a slow daily peak outlasts the weekend"),
+    ],
+)
+def test_a_slowdown_counts_by_how_long_it_lasted(planned, pattern, is_slow):
+    plan, estimates = planned
+    slow = timed_hour(plan, FULL, 2.5 * FULL_S)
+    kinds = {".": timed_hour(plan, FULL, FULL_S), "S": slow, "m": replace(slow, duration_s=60)}
+
+    hours = in_turn([kinds[letter] for letter in pattern])
+
+    for known in ((), updated_timings((), [slow], estimates)):
+        timings = updated_timings(known, hours, estimates)
+        assert full_batch_s(estimates, timings) == pytest.approx(FULL_S * (2.5 if is_slow else 1))
+
+
+def test_a_night_of_single_items_does_not_overrule_the_days_full_batches(planned):
+    plan, estimates = planned
+    hours = in_turn([timed_hour(plan, FULL, 0.5 * FULL_S)] * 4 + [timed_hour(plan, 1, 2 * LAUNCH_S)] * 8)
+
+    assert full_batch_s(estimates, updated_timings((), hours, estimates)) == pytest.approx(0.5 * FULL_S)
+
+
+@pytest.mark.parametrize(
+    ("measured", "estimate", "changes", "expected"),
+    [
+        pytest.param(2, 1, {"versions": {"large": "edited"}}, 2, id="a comment"),
+        pytest.param(2, 3, {"versions": {"large": "edited"}}, 6, id="a larger version"),
+        pytest.param(2, 10, {"item_size": 1500}, 20, id="longer texts"),
+        pytest.param(0.5, 0.5, {"item_size": 50}, 0.5, id="a speed-up does not count twice"),
+        pytest.param(2, 0.6, {}, 2, id="a clone on a faster laptop"),
+    ],
+)
+def test_a_timing_follows_its_estimate_to_other_work(planned, measured, estimate, changes, expected):
+    plan, before = planned
+    before = replace(before, item_size=100)
+    hours = [timed_hour(plan.model_copy(update={"inputs": {"item size": "100"}}), FULL, measured * FULL_S)]
+    after = replace(before, profiles=scaled_profiles(before.profiles, estimate), **changes)
+
+    stored = current_timings(updated_timings((), hours, before), after)
+    for timings in (stored, updated_timings(stored, hours, after), updated_timings((), hours, after)):
+        assert full_batch_s(after, timings) == pytest.approx(expected * FULL_S, rel=0.01)
+        assert large_profile(after, timings).origin == ("estimated" if changes else "measured")
+        assert current_timings(timings, after) == timings
+
+
+def test_timings_of_release_0_9_keep_their_form_and_are_migrated_for_planning(planned):
+    _, estimates = planned
+    timing = {"member": "large", "accelerator": "T4", "model_version": estimates.versions["large"]}
+    timing |= {"batch_sizes": [1.0], "seconds": [0.016], "batch_range": [1, 1], "tail_factor": 1.1}
+    timing |= {"calls": 500, "error": 0.004, "date": "2026-12-01"}
+    content = {"kind": "observations", "version": 1, "timings": [timing], "reaches": []}
+
+    stored = Observations.model_validate(content)
+    (migrated,) = current_timings(stored.timings, estimates)
+
+    assert stored.model_dump(mode="json") == content, "ledgers name their plans by a fingerprint of this"
+    assert (migrated.seconds[0], migrated.ratios[0], migrated.ratios[-1]) == (0.016, 0.5, 1.0)
+
+
+# --- Escalations ---
+
+
+def routed_hour(plan, share, load=1.0, easy_tests=0, **fields):
+    clients = round(load * LOAD_PER_S * HOUR_S)
+    totals = Totals(2)
+    totals.answered = [clients - round(share * clients) + easy_tests, round(share * clients)]
+    totals.add_call(BatchRun(0, "small", "c7i.xlarge", 1.0, clients + easy_tests, 0.0, 1.0))
+    totals.test_requests = totals.test_reach[0] = easy_tests
+    return ServedTraffic(plan, totals, 0.0, **fields)
+
+
+@pytest.mark.parametrize(
+    ("hours", "options", "awaited"),
+    [
+        (23, {}, "a whole daily cycle (23 of 24"),
+        (24, {}, ""),
+        (48, {"load": 0.3}, "an hour near the peak load"),
+        (7 * 24, {"load": 0.3}, ""),
+        (24, {"facts": RouterFacts(shift=ShiftStatus(since_s=1.0))}, "the end of the shift alert"),
+    ],
+)
+def test_a_share_falls_only_on_enough_evidence(planned, hours, options, awaited):
+    reaches, waiting = updated_reaches((), in_turn([routed_hour(planned[0], 0.07, **options)] * hours), SAMPLE)
+
+    assert [observed.reach[1] for observed in reaches] == ([] if awaited else [0.07])
+    assert awaited in waiting if awaited else not waiting
+
+
+def test_the_peak_outlasts_an_update_and_a_weekend(planned):
+    plan, _ = planned
+    updated = plan.model_copy(update={"name": "updated"})
+    hours = in_turn([routed_hour(plan, 0.8)] + [routed_hour(updated, 0.07, load=0.9)] * 60)
+
+    assert updated_reaches((), hours, SAMPLE).reaches[-1].reach == (1, 0.8)
+
+
+def test_marked_queries_do_not_dilute_a_share(planned):
+    hour = routed_hour(planned[0], 0.8, load=0.1, easy_tests=5_000_000)
+
+    assert updated_reaches((), [hour], SAMPLE).reaches[-1].reach == (1, 0.8)
+    assert hour.load_per_s == 0.1 * LOAD_PER_S
+
+
+def test_a_share_keeps_its_ratio_for_a_new_version_but_ends_with_its_data(planned):
+    plan, _ = planned
+    (observed,) = updated_reaches((), [routed_hour(plan, 0.9)], SAMPLE).reaches
+    of_former_version = observed.model_copy(update={"rows": "rows", "expected": (1, 0.6)})
+
+    (carried,) = current_reaches([of_former_version], SAMPLE, "rows")
+
+    assert carried.reach[1] == pytest.approx(1.5 * plan.stats.reach[1], abs=0.002)
+    assert current_reaches([carried], SAMPLE, "rows") == (carried,)
+    assert current_reaches([carried], SAMPLE, "other rows") == ()
