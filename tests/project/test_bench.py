@@ -65,7 +65,6 @@ def test_bench_sends_the_classes_in_their_declared_prevalence(tmp_path):
 
     with stub() as service:
         assert run_command(["bench", str(tmp_path), "--url", service.url, "--load", "500/s"]) == 0
-        assert service.router.test_requests == len(service.router.ids) > 0
 
     assert np.mean([item["input"][0] > 0 for item in service.asked]) == pytest.approx(0.1, abs=0.01)
 

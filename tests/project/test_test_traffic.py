@@ -13,6 +13,7 @@ from coe.ledger import LedgerReader
 from coe.ledger.input_sample import InputFormat, Reservoir, SampledInput
 from coe.project.classifiers.live.incumbent import Incumbent
 from coe.project.classifiers.live.replayed_rows import without_replayed_rows
+from coe.project.classifiers.serve.load_test import _requests
 from coe.project.on_cluster import remember
 from coe.project.opening import kind_of
 from coe.report.sums.ledger_totals import added_up
@@ -75,6 +76,12 @@ def test_a_load_test_before_a_round_certifies_nothing(project, is_marked):
 
     assert int(text.partition("The sample has ")[2].split()[0]) <= 100
     assert "rows.csv" in (project.folder / "coe.yaml").read_text()
+
+
+def test_bench_marks_its_requests(project):
+    (request,) = _requests("http://127.0.0.1:1", project.data, [0], token=None)
+
+    assert b"\r\nx-coe-test: 1\r\n" in request
 
 
 def test_inputs_that_clients_repeat_stay_in_the_sample(tmp_path):

@@ -35,6 +35,25 @@ def served(runner: Any) -> ReplicaServer:
     return ReplicaServer("r1", HERE, lambda: partial(BatchExecutor("node").run, runner()))
 
 
+@pytest.mark.parametrize(("item", "timed_items"), [(2, 16), (1, None)], ids=["timed", "fails on synthetic items"])
+def test_replies_carry_the_time_of_a_full_batch(item: int, timed_items: int | None) -> None:
+    runner: Any = Fragile()
+    executor = BatchExecutor("node", simulated_s=lambda items: items / 16_000)
+    executor.time_full_batch(runner, np.full((16, 1), item))
+
+    async def asked() -> None:
+        server = ReplicaServer("r1", HERE, lambda: partial(executor.run, runner))
+        router = ReplicaConnection(await server.address(HERE))
+        timed = (await asyncio.wait_for(router.predict(np.full((1, 1), 2)), 60)).full_batch
+        router.close()
+        await server.close()
+
+        assert (timed and timed.items) == timed_items
+        assert timed is None or timed.busy_s >= 0.001
+
+    asyncio.run(asked())
+
+
 def test_a_model_that_wants_to_exit_fails_one_batch_and_answers_the_next() -> None:
     async def asked() -> None:
         server = served(Fragile)
