@@ -25,6 +25,7 @@ from coe.report.findings.transfer import describe_transfer, served_transfer
 from coe.report.money import side_by_side
 from coe.report.pricing.baseline import compare, speeds_in
 from coe.report.pricing.bill import Bill, price_usage
+from coe.report.pricing.measured_baseline import BaselineSolver
 from coe.report.pricing.timeline import build_timeline
 from coe.report.reach import measure_reach
 from coe.report.savings import saving_breakdown
@@ -82,10 +83,12 @@ def summarised(
     unaccounted: int = 0,
     ledger_notes: Sequence[str] = (),
     paused_s: float = 0.0,
+    solver: BaselineSolver | None = None,
 ) -> Report:
     """Report on the result of `gather`, with the same `bench` and `table`.
 
-    `paused_s` is the time between the ledgers in which the plan was not served. See `summarise` for the rest.
+    `paused_s` is the time between the ledgers in which the plan was not served. Without a `solver`, the baseline
+    at another load or speed is estimated from the plan. See `summarise` for the rest.
     """
     usage = gathered.usage(paused_s)
     bill = price_usage(plan, usage)
@@ -101,7 +104,7 @@ def summarised(
         notes += precision_notes(total, bill.nodes)
 
     quality = judge(plan, gathered.queries, table, audits)
-    return _assemble(plan, usage, bill, latency, quality, max(unaccounted, gathered.missing_answers), notes)
+    return _assemble(plan, usage, bill, latency, quality, max(unaccounted, gathered.missing_answers), notes, solver)
 
 
 def report_so_far(running: RunningTotals, notes: Sequence[str] = ()) -> Report:
@@ -134,10 +137,11 @@ def _assemble(
     quality: Quality,
     unaccounted: int = 0,
     ledger_notes: Sequence[str] = (),
+    solver: BaselineSolver | None = None,
 ) -> Report:
     speeds = speeds_in(plan, usage)
     advice = replanning(plan, speeds, measure_reach(plan, usage.totals), misses_slo=misses_slo(latency))
-    comparison = compare(plan, usage, bill.usd, speeds)
+    comparison = compare(plan, usage, bill.usd, speeds, solver)
     served_plan = comparison.plan
 
     served = ServedQueries(

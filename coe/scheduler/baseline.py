@@ -193,8 +193,6 @@ def _record(
         return None
 
     (member,) = single.cascade.members
-    solution = single.solution
-    busiest_column = max(solution.replicas, key=lambda c: solution.traffic_per_s[c])
     is_uncertified = single.cascade.tiers not in certified
 
     cost = single.cost
@@ -211,17 +209,26 @@ def _record(
 
     return Baseline(
         member=member,
-        node_type=single.node_type_of(busiest_column),
-        nodes=max(1, sum(model_nodes(single.problem, solution.replicas).values())),
         accuracy=single.stats.accuracy,
-        cost=cost,
-        fees_usd_per_hour=call_fees_usd_per_hour(single.problem, solution),
         mistakes_usd=single.stats.mistakes_usd,
         is_uncertified=is_uncertified,
         note=note,
         engine=engine,
-        servers=single.problem.columns[busiest_column].servers,
+        **fleet_fields(single),
     )
+
+
+def fleet_fields(single: PlacedCandidate) -> dict[str, Any]:
+    """Return the fields of a `Baseline` that describe its fleet."""
+    solution = single.solution
+    busiest_column = max(solution.replicas, key=lambda c: solution.traffic_per_s[c])
+    return {
+        "node_type": single.node_type_of(busiest_column),
+        "nodes": max(1, sum(model_nodes(single.problem, solution.replicas).values())),
+        "cost": single.cost,
+        "fees_usd_per_hour": call_fees_usd_per_hour(single.problem, solution),
+        "servers": single.problem.columns[busiest_column].servers,
+    }
 
 
 def _describe_saving(cascade_usd: float, single_usd: float) -> str:

@@ -142,7 +142,7 @@ def test_every_view_prices_the_baseline_at_its_measured_speed(project, template,
     report = project.report()
 
     true_month = monthly(with_true_time(template, tmp_path / "true", PLANNED_S / 2).plan())
-    assert report.month.single_usd == pytest.approx(true_month.single_usd, abs=NODE_USD + 1)
+    assert report.month.single_usd == pytest.approx(true_month.single_usd)
     assert report.month.usd == pytest.approx(planned.usd), "the bill does not change"
     assert report.baseline.measured_on == "c7i.large"
     for breakdown in (report.saving_breakdown, view.saving_breakdown):
@@ -150,6 +150,8 @@ def test_every_view_prices_the_baseline_at_its_measured_speed(project, template,
         assert sum(line.saved_usd for line in breakdown.lines) == pytest.approx(breakdown.baseline_usd - breakdown.usd)
         assert "planned speed" in breakdown.note
     assert view.window("all").month.single_usd == pytest.approx(report.month.single_usd)
+    assert "estimated" in view.window("all").month.basis
+    assert "estimated" not in report.month.basis
 
     charges = statement(kind_of(project))
     assert sum(charge.saved_usd or 0.0 for charge in charges.charges) == pytest.approx(report.baseline.saved_usd)
@@ -158,6 +160,25 @@ def test_every_view_prices_the_baseline_at_its_measured_speed(project, template,
     saved_usd = planned.usd - monthly(project.check().plan).usd
     assert saved_usd > 0
     assert metrics["coe_replanning_monthly_savings_usd"] == pytest.approx(saved_usd, abs=NODE_USD + 1)
+
+
+@pytest.mark.parametrize("is_measured", [True, False])
+def test_a_report_below_the_planned_load_has_the_baseline_of_a_check(project, is_measured):
+    service = TimedService(project, 0.4 * PLANNED_S, is_simulated=not is_measured)
+    service.send(scores(4000), 63)
+    on_dashboard = service.router.totals.view().window("all").summary.baseline.value
+    service.stop()
+
+    report = project.report()
+    checked_usd = monthly(project.check(load=report.served.rate_per_s).plan).single_usd
+
+    assert report.summary.baseline.value == pytest.approx(checked_usd)
+    assert f"${checked_usd:,.0f}" in report.verdict[0]
+    assert not re.search("uncertain|rounded down", " ".join(report.verdict))
+    assert checked_usd - NODE_USD - 1 <= on_dashboard <= checked_usd + 1, "a router has no solver, and rounds down"
+
+    project.cache.path("results/baseline.json").write_text("damaged")
+    assert re.search("is estimated|rounded down", " ".join(project.report().verdict))
 
 
 def test_a_service_that_runs_as_planned_keeps_its_fleet(project):
@@ -367,3 +388,6 @@ def test_polls_during_the_start_are_shown_apart(project):
     assert report.month.saved_usd == pytest.approx(monthly(project.plan()).saved_usd)
     assert report.verdict[0] == view.window("all").saving
     assert view.alarms == ()
+
+    queries_per_month = report.served.rate_per_s * 730 * 3600
+    assert report.summary.usd_per_million == pytest.approx(1e6 * report.month.usd / queries_per_month)

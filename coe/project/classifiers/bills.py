@@ -12,6 +12,7 @@ from coe.ledger.reading import readers_by_plan, refuse_if_unwritten, unwritten_n
 from coe.project.classifiers.serve.deployed_project import DeployedProject
 from coe.project.classifiers.serve.local_plan import is_local
 from coe.project.classifiers.serve.plan_files import find_plan_file
+from coe.project.classifiers.stages.stored_baseline import baseline_solver
 from coe.project.history import pin_notice
 from coe.project.ledgers import fetch_from_store
 from coe.project.on_cluster import LEDGER, SERVED, collect
@@ -103,7 +104,7 @@ def report_on_part(project: ClassifierProject, served: ServedPlan, totals: Ledge
     """Return the report on a part of a ledger that has been read, such as one month."""
     plan, ledger = served
     notes = [*ledger.notes, *cluster_notes(plan, ledger.unnamed_routers), *_notes_on_this_machine(plan)]
-    bill = summarised(plan, totals, ledger_notes=notes, paused_s=paused_s)
+    bill = summarised(plan, totals, ledger_notes=notes, paused_s=paused_s, solver=baseline_solver(project.cache, plan))
     return bill.model_copy(update={"cloud_lines": other_charges(project, served, bill)})
 
 
@@ -209,6 +210,7 @@ def _bill(
         paused_s=ledger.paused_s,
         bench=run,
         table=table,
+        solver=baseline_solver(project.cache, plan),
     )
 
     verdict = bill.verdict

@@ -73,8 +73,8 @@ def served_summary(
 
     return Summary(
         tiers=planned.tiers if reach is None else summary_tiers(plan, reach),
-        cost=cost_figure("cost", month.usd, usage.rate_per_s, SIMULATED if is_simulated else spending),
-        usd_per_million=usd_per_million(month.usd, usage.rate_per_s),
+        cost=cost_figure("cost", month.usd, comparison.load_per_s, SIMULATED if is_simulated else spending),
+        usd_per_million=usd_per_million(month.usd, comparison.load_per_s),
         baseline=baseline,
         saved_usd_per_month=None if baseline is None else baseline.value - month.usd,
         escalated=planned.escalated if reach is None else escalated_figure(plan.cascade, reach, traffic),
@@ -96,10 +96,10 @@ def _baseline(comparison: Comparison, usage: Usage) -> SummaryFigure | None:
     if not usage.answers:
         return None
     if not is_underused(plan, load_per_s):
-        return baseline_figure(comparison.month, usage.rate_per_s)
+        return baseline_figure(comparison.month, load_per_s)
 
     basis = "as a lower bound" if is_rounded_down(plan, load_per_s) else "at this load"
-    return baseline_figure(downsized_month(plan, comparison.month, load_per_s), usage.rate_per_s, basis)
+    return baseline_figure(downsized_month(plan, comparison.month, load_per_s), load_per_s, basis)
 
 
 def _rents(plan: Plan, bill: Bill) -> list[SummaryCost]:

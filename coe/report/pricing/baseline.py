@@ -7,7 +7,9 @@ The baseline was never run. Its speed is the one that the service has measured f
    Like the bill, the result includes empty nodes and excludes their start-up.
 2. Otherwise it has its planned nodes.
 3. Below `FULL_LOAD` of the planned load, those would flatter the service. The baseline is then priced at the mean load.
-   The plan has its rent at only a few loads. Without a measured speed, it is rounded down between them.
+
+For another load or speed, the scheduler solves a fixed fleet again. A router has no solver, so the dashboard rounds
+down between the few loads at which the plan has the baseline's rent.
 
 Fees always follow the number of answers.
 """
@@ -33,10 +35,15 @@ from coe.report.money import (
     without_idle_nodes,
 )
 from coe.report.pricing.bill import Bill, per_1k
-from coe.report.pricing.measured_baseline import with_measured_baseline
+from coe.report.pricing.measured_baseline import (
+    BaselineSolver,
+    MeasuredBaseline,
+    with_measured_baseline,
+    with_solved_fleets,
+)
 from coe.report.pricing.timeline import is_autoscaled
 from coe.report.replay import memory_s, replay_rent
-from coe.report.speeds import Speed, measure_speeds
+from coe.report.speeds import TOLERANCE, Speed, measure_speeds
 from coe.report.sums.usage import Usage
 from coe.report.types import BaselineCost
 from coe.types import Plan
@@ -72,7 +79,9 @@ def speeds_in(plan: Plan, usage: Usage) -> list[Speed]:
     return measure_speeds(plan, usage.totals.calls, usage.facts.simulated, full_batches=usage.facts.full_batches)
 
 
-def compare(plan: Plan, usage: Usage, usd: float, speeds: Sequence[Speed] | None = None) -> Comparison:
+def compare(
+    plan: Plan, usage: Usage, usd: float, speeds: Sequence[Speed] | None = None, solver: BaselineSolver | None = None
+) -> Comparison:
     """Compare the dollars that all routers together were billed in a window with the plan's baseline.
 
     Args:
@@ -80,13 +89,14 @@ def compare(plan: Plan, usage: Usage, usd: float, speeds: Sequence[Speed] | None
         usage: What it used in the window.
         usd: The bill for that.
         speeds: The speeds of its deployments. The default is those in the window.
+        solver: Plans the baseline's fixed fleet for another load or speed. Without it, that is estimated.
     """
     hours = usage.window.hours
     rate_per_s = usage.rate_per_s
     load_per_s = _load_per_s(plan, usage)
 
     speeds = speeds_in(plan, usage) if speeds is None else speeds
-    plan, basis, is_repriced = with_measured_baseline(as_served(plan, usage), speeds, load_per_s)
+    plan, basis, is_repriced = _priced_baseline(as_served(plan, usage), usage, speeds, load_per_s, solver)
 
     single_usd_per_hour = _single_usd_per_hour(plan, usage)
     month = monthly_against(plan, single_usd_per_hour, usd / hours if hours else None, rate_per_s)
@@ -111,6 +121,28 @@ def compare(plan: Plan, usage: Usage, usd: float, speeds: Sequence[Speed] | None
         measured_on=plan.baseline.measured_on,
     )
     return Comparison(plan, month, single_usd_per_hour, baseline, load_per_s, is_repriced)
+
+
+def _priced_baseline(
+    plan: Plan, usage: Usage, speeds: Sequence[Speed], load_per_s: float, solver: BaselineSolver | None
+) -> MeasuredBaseline:
+    """Return the plan with its baseline for this traffic: as planned, or else solved, or else estimated."""
+    measured = with_measured_baseline(plan, speeds, load_per_s)
+    is_lower = is_underused(plan, load_per_s)
+    is_higher = bool(measured.basis) and load_per_s > (1 + TOLERANCE) * plan.workload.rate_per_s
+    if plan.month is not None or not load_per_s or not (measured.basis or is_rounded_down(plan, load_per_s)):
+        return measured
+
+    if solver is not None and usage.window.clusters == 1:
+        full_per_s = load_per_s if is_higher else plan.workload.rate_per_s
+        at_full_load = solver(usage, full_per_s) if measured.basis else plan.baseline
+        at_load = solver(usage, load_per_s) if is_lower else at_full_load
+        if at_full_load is not None and at_load is not None:
+            return with_solved_fleets(measured, at_full_load, at_load, load_per_s)
+
+    if measured.basis and (measured.is_repriced or is_higher or is_rounded_down(plan, load_per_s)):
+        return measured._replace(basis=f"{measured.basis} Its fleet is estimated from the planned one.")
+    return measured
 
 
 def _load_per_s(plan: Plan, usage: Usage) -> float:

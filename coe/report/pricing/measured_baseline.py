@@ -1,8 +1,8 @@
 """The baseline at the speed that the service has measured for its model.
 
 A model that takes f times as long needs the nodes that were planned for f times the load. The plan has the baseline's
-rent at several loads, so neither a solver nor the project is needed, and every view gets the same figure. The batch
-size stays the planned one; `coe check` also chooses that again.
+rent at several loads, so this estimate needs neither a solver nor the project. It keeps the planned batch size. A view
+that has a `BaselineSolver` replaces it with the scheduler's own result.
 """
 
 from __future__ import annotations
@@ -15,6 +15,7 @@ import numpy as np
 
 from coe.report.money import single_fees_usd_per_hour
 from coe.report.speeds import TOLERANCE, Speed
+from coe.report.sums.usage import Usage
 from coe.types import Baseline, LoadPoint, Plan, PredictedCost
 from coe.types.loads import RentSteps
 from coe.types.sizes import RelativeWork
@@ -24,6 +25,8 @@ _NOISE = 0.05
 
 Rent = Callable[[float], float]
 """Returns the baseline's hourly rent at a load."""
+BaselineSolver = Callable[[Usage, float], Baseline | None]
+"""Returns the baseline that `coe check` would find for the speeds in a window and for a load, or None if it cannot."""
 
 
 class MeasuredBaseline(NamedTuple):
@@ -83,6 +86,30 @@ def with_measured_baseline(plan: Plan, speeds: Sequence[Speed], load_per_s: floa
     return MeasuredBaseline(_scaled(plan, baseline, factor, load_per_s) if factor > 1 else plan, basis, factor > 1)
 
 
+def with_solved_fleets(
+    measured: MeasuredBaseline, at_full_load: Baseline, at_load: Baseline, load_per_s: float
+) -> MeasuredBaseline:
+    """Replace the estimated fleets with those of a `BaselineSolver`: for the full load, and for the observed one."""
+    plan = measured.plan
+    assert plan.baseline is not None
+
+    baseline = at_full_load.model_copy(update={"measured_on": plan.baseline.measured_on})
+    basis = measured.basis
+    if basis and at_load.node_type != plan.baseline.node_type:
+        basis = (
+            f"{baseline.in_words} is priced on {at_load.node_type}, which is the cheapest for this load given what the "
+            "service has measured; it was not run alone."
+        )
+
+    usd_per_hour = at_load.cost.usd_per_hour_allocation
+    solved = LoadPoint(
+        rate_per_s=load_per_s, cascade_usd_per_hour=None, single_usd_per_hour=usd_per_hour, is_single_exact=True
+    )
+    points = {point.rate_per_s: point for point in (*plan.loads, solved)}
+    loads = tuple(points[rate_per_s] for rate_per_s in sorted(points))
+    return measured._replace(plan=plan.model_copy(update={"baseline": baseline, "loads": loads}), basis=basis)
+
+
 def _is_baseline_device(plan: Plan, baseline: Baseline, speed: Speed) -> bool:
     if not plan.batch_curves:
         return speed.placement.node_type == baseline.node_type
@@ -112,7 +139,7 @@ def _rent_usd_per_hour(plan: Plan, baseline: Baseline) -> float:
 
 
 def _planned_rent(plan: Plan, baseline: Baseline, node_usd_per_hour: float) -> Rent:
-    """Return the planned rent as a function of the load: in whole nodes, between the loads that the plan has priced."""
+    """Return the planned rent as a function of the load: in whole nodes, rounded down below the planned load."""
     planned_per_s = plan.workload.rate_per_s
     planned_usd = _rent_usd_per_hour(plan, baseline)
     fees_usd_per_query = single_fees_usd_per_hour(plan) / planned_per_s
@@ -131,6 +158,12 @@ def _planned_rent(plan: Plan, baseline: Baseline, node_usd_per_hour: float) -> R
 
     def rent(rate_per_s: float) -> float:
         lower = int(np.searchsorted(rates_per_s, rate_per_s, side="right")) - 1
+        if rate_per_s < planned_per_s and node_usd_per_hour:
+            # Of the fleet for the next higher load, only the last node may be partly idle.
+            nodes = round((usds[lower + 1] - without_models_usd) / node_usd_per_hour)
+            needed = math.floor((nodes - 1) * rate_per_s / rates_per_s[lower + 1]) + 1
+            return float(np.clip(without_models_usd + needed * node_usd_per_hour, usds[lower], usds[lower + 1]))
+
         if lower + 1 < len(usds):
             usd, max_usd = float(np.interp(rate_per_s, rates_per_s, usds)), usds[lower + 1]
         else:  # On average, a fleet's last node is half full.

@@ -21,6 +21,7 @@ from coe.project.classifiers.stages.predictions import Predictions
 from coe.project.classifiers.stages.pricing import PROFILES_FILE, Pricing
 from coe.project.classifiers.stages.reference_answers import PREDICTIONS_FILE
 from coe.project.classifiers.stages.requirements import Requirements
+from coe.project.classifiers.stages.stored_baseline import store_baseline_inputs
 from coe.project.classifiers.stages.stored_results import RESULTS, have_built_in_rules, unless_known_infeasible
 from coe.project.classifiers.stages.timings import Timings
 from coe.project.folder import ProjectFolder, location, showing
@@ -162,7 +163,10 @@ class Plans:
         Raises:
             Infeasible: No plan meets all requirements.
         """
-        return self._cached_plan(PLAN_FILE, request)
+        plan = self._cached_plan(PLAN_FILE, request)
+        if not request.is_hypothetical and plan.cascade.certificate is not None:
+            store_baseline_inputs(self.project.cache, plan, request)
+        return plan
 
     def unpinned_plan(self, request: PlanRequest) -> Plan | None:
         """Return the plan that ignores the key `placement`, or None if there is no such key or no such plan."""
