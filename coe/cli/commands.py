@@ -364,6 +364,15 @@ def plan(
         ),
     ] = None,
     details: Details = False,
+    trial: Annotated[
+        str | None,
+        typer.Option(
+            "--trial",
+            metavar="TYPE",
+            help="With --measure: rent one node of this GPU instance type, profile it and release it. "
+            "With --write: add an empty node group for that.",
+        ),
+    ] = None,
 ) -> None:
     """Show which model runs on which instance type, and what that costs.
 
@@ -387,12 +396,16 @@ def plan(
     refuse_together(json=as_json, yaml=as_yaml, against=against, write=write)
     if at_most is not None and against is None:
         raise InvalidInput(Problem("--at-most", "needs an earlier plan to compare with", remedy="add --against PLAN"))
+    if trial is not None and measure is None and write is None:
+        raise InvalidInput(Problem("--trial", "needs a cluster to rent the node", trial, "add --measure ADDRESS"))
     allowed = None if at_most is None else _number("--at-most", at_most, increase)
     folder = Path(folders[0]) if folders else HERE
     if regions is not None:
-        refuse_together(regions=True, what_if=changes, against=against, measure=measure, svg=svg, yaml=as_yaml)
+        refuse_together(
+            regions=True, what_if=changes, against=against, measure=measure, svg=svg, yaml=as_yaml, trial=trial
+        )
     ask_first(folder)
-    options = PlanOptions(changes, against, allowed, write, measure, svg, regions, as_json, as_yaml, details)
+    options = PlanOptions(changes, against, allowed, write, measure, svg, regions, as_json, as_yaml, details, trial)
     with _locked(folder, "coe plan") as kind:
         output = kind.plan(options, say)
     _print(output)

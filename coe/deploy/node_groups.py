@@ -5,7 +5,7 @@ from __future__ import annotations
 import hashlib
 import re
 from collections.abc import Iterator, Mapping, Sequence
-from dataclasses import dataclass, field
+from dataclasses import dataclass, field, replace
 
 from coe.cluster.gpu_nodes import start_commands
 from coe.cluster.labels import SERVE_ENV, label_value
@@ -40,6 +40,7 @@ class ClusterSetup:
     kubernetes: the options of the Kubernetes files.
     uses_hub: True if models come from the Hugging Face Hub.
     hub_token: the token that `ray up` brings to the nodes; None if no model needs one.
+    trial: an instance type of which Ray's autoscaler may rent one more node, to measure it.
     """
 
     ray_version: str
@@ -60,6 +61,7 @@ class ClusterSetup:
     kubernetes: KubernetesSettings = field(default_factory=KubernetesSettings)
     uses_hub: bool = False
     hub_token: HubToken | None = None
+    trial: Offer | None = None
 
     @property
     def cpu_image(self) -> str:
@@ -157,6 +159,15 @@ def node_groups(plan: AnyPlan, max_routers: int = 1, scaling: Scaling | None = N
             groups.append(NodeGroup(offer, minimum, is_head, more=max(0, maximum - minimum)))
 
     return tuple(sorted(groups, key=lambda group: not group.is_head))
+
+
+def cluster_groups(plan: AnyPlan, setup: ClusterSetup) -> tuple[NodeGroup, ...]:
+    """Return the groups of a cluster file: those of the plan, with room for the node of a trial."""
+    groups = {group.offer.node_type: group for group in node_groups(plan, setup.max_routers, setup.scaling)}
+    if setup.trial is not None:
+        group = groups.get(setup.trial.node_type, NodeGroup(setup.trial, 0, is_head=False))
+        groups[setup.trial.node_type] = replace(group, more=group.more + 1)
+    return tuple(groups.values())
 
 
 def router_shares_gpu_node(plan: AnyPlan) -> bool:

@@ -21,7 +21,7 @@ from coe.project.folder import ProjectFolder, announce
 from coe.project.rollout import STAGED, travelling
 from coe.project.server_speeds import command_of
 from coe.storage import files
-from coe.types import BearerTokens, Plan
+from coe.types import BearerTokens, Offer, Plan
 from coe.types.servers import ServedModel, ServerPlan
 
 
@@ -50,13 +50,14 @@ def write_files(
     folder: Path,
     samples: Samples = NO_SAMPLES,
     report_settings: str = "",
+    trial: Offer | None = None,
 ) -> tuple[str, ...]:
     """Write the files for AWS, Google Cloud and Kubernetes, and return notes for the reader.
 
     named: the parts of the plan that name files of the project.
     config: makes the content of `serve.yaml` from the URI of the code and the path of the tokens on the cluster.
     samples: the self-check's files, which are deployed with the models.
-    report_settings: see `ClusterSetup`.
+    report_settings, trial: see `ClusterSetup`.
 
     Raises `InvalidInput` for a folder with files of others that would be overwritten.
     """
@@ -78,6 +79,7 @@ def write_files(
         tags=settings.billing.tags,
         built_image=settings.image,
         report_settings=report_settings,
+        trial=trial,
         kubernetes=settings.kubernetes,
         hub_token=needed_token(_downloaded_models(project, plan), project.folder),
     )

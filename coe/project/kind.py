@@ -67,6 +67,8 @@ class PlanOptions:
     as_yaml: bool = False
     has_details: bool = False
     """Explain the plan in full, instead of on one screen."""
+    trial: str | None = None
+    """An instance type of which `measure` rents one node, and for which `write` adds a node group."""
 
 
 @dataclass(frozen=True)

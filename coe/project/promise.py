@@ -3,7 +3,7 @@
 from __future__ import annotations
 
 import re
-from typing import Annotated, Any, ClassVar, Self
+from typing import Annotated, Any, ClassVar, Literal, Self
 
 from pydantic import (
     BeforeValidator,
@@ -24,6 +24,14 @@ from coe.types.workloads import LATENCIES, Budget
 
 Seconds = Annotated[float, BeforeValidator(seconds)]
 Share = Annotated[float, BeforeValidator(share)]
+DEFAULT_UTILIZATION = 0.6
+
+
+def _share_or_auto(value: object) -> float | str:
+    try:
+        return AUTO if value == AUTO else share(value)
+    except ValueError as error:
+        raise ValueError(f"{error}, or auto") from None
 
 
 class Accuracy(ExtendedModel):
@@ -126,9 +134,10 @@ class Promise(FrozenModel):
     """Plan enough capacity to lose any one node. Losing the Ray head node also requires `service.redis`."""
     spot: Annotated[float, Field(ge=0, le=1), AcceptsPercent] = 0.0
     """Share of the load that may run on spot instances, such as `50%`."""
-    target_utilization: Share = 0.6
+    target_utilization: Annotated[float | Literal["auto"], BeforeValidator(_share_or_auto)] = DEFAULT_UTILIZATION
     """The highest share of a replica's or router's throughput that the peak load may use, such as 80%. A higher target
-    rents fewer nodes, but leaves less room for bursts and wrong timings. With autoscaling, the replicas' target is
+    rents fewer nodes, but leaves less room for bursts and wrong timings. `auto` starts at 60%, and rises to at most 80%
+    once the service has measured its models. With autoscaling, the replicas' target is
     `service.scaling.target_utilization`.
     """
 
@@ -199,7 +208,7 @@ class Promise(FrozenModel):
             is_label_free=self.differs is not None,
             max_class_loss=max_class_loss,
             delta=round(1 - self.confidence, 12),
-            target_utilisation=self.target_utilization,
+            target_utilisation=DEFAULT_UTILIZATION if self.target_utilization == "auto" else self.target_utilization,
             on_demand_floor=1 - self.spot,
             survive_node_loss=self.survive_node_loss,
             router_replicas=2 if self.survive_node_loss else 1,

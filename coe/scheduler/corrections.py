@@ -124,7 +124,7 @@ def corrected_profiles(profiles: Profiles, timings: Sequence[ObservedTiming]) ->
             corrected.append(_measured_profile(profile, timing))
         elif (factor := assumed_slowdown(profile, profiles, timings)) > 1:
             source = f"{profile.source}; times {factor:.2g}, as the service measured on other devices"
-            corrected.append(_scaled(profile, factor).model_copy(update={"source": source}))
+            corrected.append(scaled_profile(profile, factor).model_copy(update={"source": source}))
         else:
             corrected.append(profile)
     return profiles.model_copy(update={"profiles": tuple(corrected)})
@@ -155,7 +155,8 @@ def _is_cpu(accelerator: str) -> bool:
     return accelerator.startswith("CPU")
 
 
-def _scaled(profile: Profile, factor: float) -> Profile:
+def scaled_profile(profile: Profile, factor: float) -> Profile:
+    """Return a profile whose times are multiplied by a factor."""
     timings = tuple(_scaled_timing(timing, factor) for timing in profile.timings)
     step_s = profile.step_s and {key: factor * item_s for key, item_s in profile.step_s.items()}
     return profile.model_copy(update={"timings": timings, "step_s": step_s})
@@ -184,12 +185,13 @@ def _measured_profile(profile: Profile, observed: ObservedTiming) -> Profile:
         p99_s = timing.latency_p99_s if keeps_margin and size > largest_measured else tail_factor * timing.latency_p50_s
         return timing.model_copy(update={"latency_p99_s": p99_s, "origin": None if observed.is_inherited else origin})
 
-    source = f"{observed.calls:,} {MEASURED_BY_SERVICE} with {describe_range(observed)}, ±{observed.error:.0%}"
+    basis = "a trial" if observed.is_trial else f"{observed.calls:,} {MEASURED_BY_SERVICE}"
+    source = f"{basis} with {describe_range(observed)}, ±{observed.error:.0%}"
     facts = {"origin": "measured", "timed_on": None, "source": source, "date": observed.date}
     if observed.is_inherited:
         facts |= {"origin": "estimated", "source": f"scaled from {source}, for an earlier version or input size"}
 
-    scaled = _scaled(profile, float(factors[-1]))
+    scaled = scaled_profile(profile, float(factors[-1]))
     error_factor = profile.error_factor if keeps_margin else None
     timings = tuple(map(corrected, sorted(sizes)))
     return scaled.model_copy(update={**facts, "error_factor": error_factor, "timings": timings})

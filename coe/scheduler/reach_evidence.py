@@ -76,6 +76,14 @@ def updated_reaches(
     return evidence
 
 
+def has_seen_whole_cycle(hours: Sequence[ServedTraffic], sample: PredictionTable) -> bool:
+    """Return whether a cascade of this sample has served enough of the last week for its shares to fall."""
+    groups = _by_cascade(latest(hours, WEEK_S), sample)
+    return any(
+        sum(hour.totals.client_requests for hour in own) >= MIN_QUERIES and not _awaited(own, hours) for own in groups
+    )
+
+
 def _by_cascade(hours: Sequence[ServedTraffic], sample: PredictionTable) -> list[list[ServedTraffic]]:
     """Group the hours of the cascades that were certified on this sample. The latest cascade comes last."""
     plans = {id(hour.plan): hour.plan for hour in hours}

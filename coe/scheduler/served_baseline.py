@@ -10,6 +10,7 @@ from dataclasses import replace
 import numpy as np
 
 from coe.report.sums.usage import Usage
+from coe.scheduler.automatic_target import AUTOMATIC_TARGET
 from coe.scheduler.baseline import cheapest_single_model, fleet_fields
 from coe.scheduler.corrections import corrected_profiles
 from coe.scheduler.evidence import ITEM_SIZE, MIN_TRAFFIC_S, ServedTraffic, served_version
@@ -104,6 +105,7 @@ def solve_baseline(inputs: BaselineInputs, plan: Plan, usage: Usage, load_per_s:
         inputs.prices,
         inputs.workload.model_copy(update=changes),
         cascades=(single_model_cascade(name),),
+        model_utilization=float(plan.inputs[AUTOMATIC_TARGET]) if AUTOMATIC_TARGET in plan.inputs else None,
     )
 
     single = cheapest_single_model(request, [name])

@@ -106,7 +106,7 @@ def _updated(
         is_inherited,
         has_full_batches,
     )
-    if previous is not None and is_same_kind and not differs:
+    if previous is not None and is_same_kind and not previous.is_trial and not differs:
         return previous
 
     largest = max(max(speed.batch_range[1], round(speed.all_slowdowns[-1].batch_size)) for speed in speeds)

@@ -130,6 +130,7 @@ WarningCode = Literal[
 TipCode = Literal[
     "cheaper_instance_types",
     "autoscaling",
+    "automatic_target",
     "float16",
     "fast_preprocessing",
     "more_rows",
@@ -144,6 +145,7 @@ InfoCode = Literal[
     "plan_change",
     "measured_timings",
     "awaiting_evidence",
+    "promising_gpu",
     "spare_timing",
     "server_speed_estimated",
     "model_waits",

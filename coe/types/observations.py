@@ -49,9 +49,10 @@ class ObservedTiming(ExtendedModel):
         item_size: The mean length of the rows that `seconds` holds for; None if all inputs have one size.
         is_inherited: Whether the measurement is of another version or input size, so that the times are estimates.
         has_full_batches: Whether the measured batches show the throughput of the planned ones.
+        is_trial: Whether it was measured on a node that was rented for that. `calls` then counts the batch sizes.
     """
 
-    added: ClassVar[tuple[str, ...]] = ("ratios", "item_size", "is_inherited", "has_full_batches")
+    added: ClassVar[tuple[str, ...]] = ("ratios", "item_size", "is_inherited", "has_full_batches", "is_trial")
     member: Name
     accelerator: Name
     model_version: str
@@ -66,6 +67,7 @@ class ObservedTiming(ExtendedModel):
     item_size: Positive | None = None
     is_inherited: bool = False
     has_full_batches: bool = True
+    is_trial: bool = False
 
     @model_validator(mode="after")
     def _check_lengths(self) -> Self:
@@ -99,18 +101,21 @@ class ObservedReach(ExtendedModel):
         return self
 
 
-class Observations(FrozenModel):
+class Observations(ExtendedModel):
     """The measurements of a project's services that its plans use in place of estimates.
 
     Attributes:
         timings: At most one for each model and kind of device.
         reaches: Those of the cascades whose escalations differed from the data's, the latest last.
+        observed_rows: The fingerprint of the project's data, once the service has shown a whole daily cycle with it.
     """
 
+    added: ClassVar[tuple[str, ...]] = ("observed_rows",)
     kind: Literal["observations"] = "observations"
     version: Literal[1] = 1
     timings: tuple[ObservedTiming, ...] = ()
     reaches: tuple[ObservedReach, ...] = ()
+    observed_rows: str = ""
 
     def __bool__(self) -> bool:
-        return bool(self.timings or self.reaches)
+        return bool(self.timings or self.reaches or self.observed_rows)

@@ -7,10 +7,14 @@ from dataclasses import replace
 import numpy as np
 import pytest
 
-from benchmarks.planning.replanning import draw_project, replan
-from benchmarks.planning.small_projects import TABLE, scaled_profiles
+from benchmarks.planning.misestimated import Conditions, draw_project
+from benchmarks.planning.replanning import operate
+from benchmarks.planning.small_projects import TABLE
 from coe.cascade.evaluate import route
 from coe.scheduler.corrections import corrected_profiles, reweighted, seconds_at
+from coe.scheduler.evidence import ServedTraffic, served_version
+from coe.scheduler.stored_timings import Estimates
+from coe.scheduler.timing_evidence import updated_timings
 from coe.types import Cascade, Profiles, Tier
 from coe.types.billing import DAY_S
 from coe.types.observations import Observations, ObservedReach
@@ -34,8 +38,13 @@ def planned():
 
 def traffic_of(planned, factor, end_s=0.0, seed=0):
     project, plan = planned
-    traffic, _ = replace(project, truth=scaled_profiles(project.truth, factor)).serve(plan, seed)
-    return replace(traffic, end_s=end_s)
+    return ServedTraffic(plan, project.serve(plan, Conditions(slowdown=factor), seed).totals, end_s)
+
+
+def observe(planned, known, hours):
+    project, plan = planned
+    versions = {name: served_version(plan, name) for name in plan.cascade.members}
+    return Observations(timings=updated_timings(known.timings, hours, Estimates(project.request.profiles, versions)))
 
 
 def slowdowns(planned, observations, member="large"):
@@ -52,7 +61,7 @@ def slowdowns(planned, observations, member="large"):
 @pytest.mark.parametrize(("factor", "elsewhere"), [(0.5, 1.0), (1.5, 1.5)])
 def test_other_gpus_stay_estimates_which_only_a_slowdown_raises(planned, factor, elsewhere):
     project, _ = planned
-    observations = project.observe(Observations(), [traffic_of(planned, factor)])
+    observations = observe(planned, Observations(), [traffic_of(planned, factor)])
     factors = slowdowns(planned, observations)
 
     assert factors.pop("T4") == pytest.approx(factor, rel=0.08)
@@ -66,23 +75,21 @@ def test_other_gpus_stay_estimates_which_only_a_slowdown_raises(planned, factor,
 
 
 def test_noise_changes_no_input_of_the_plan(planned):
-    project, _ = planned
-    known = project.observe(Observations(), [traffic_of(planned, 0.7)])
+    known = observe(planned, Observations(), [traffic_of(planned, 0.7)])
 
     for seed, factor in enumerate([0.67, 0.74, 0.7], start=1):
-        assert project.observe(known, [traffic_of(planned, factor, seed=seed)]) == known
-    assert project.observe(known, [traffic_of(planned, 0.9)]) != known
+        assert observe(planned, known, [traffic_of(planned, factor, seed=seed)]) == known
+    assert observe(planned, known, [traffic_of(planned, 0.9)]) != known
 
 
 def test_a_plan_that_slowed_a_model_down_does_not_come_back(planned):
-    project, _ = planned
     crowded = traffic_of(planned, 1.4)
-    known = project.observe(Observations(), [crowded])
+    known = observe(planned, Observations(), [crowded])
 
-    next_day = project.observe(known, [crowded, traffic_of(planned, 1.0, end_s=DAY_S)])
+    next_day = observe(planned, known, [crowded, traffic_of(planned, 1.0, end_s=DAY_S)])
     assert slowdowns(planned, next_day)["T4"] == pytest.approx(1.4, rel=0.08)
 
-    much_later = project.observe(known, [crowded, traffic_of(planned, 1.0, end_s=40 * DAY_S)])
+    much_later = observe(planned, known, [crowded, traffic_of(planned, 1.0, end_s=40 * DAY_S)])
     assert slowdowns(planned, much_later)["T4"] == pytest.approx(1, rel=0.08)
 
 
@@ -101,9 +108,8 @@ def test_the_reweighted_sample_escalates_like_the_traffic(reach):
 
 
 @pytest.mark.long
-def test_rounds_of_serving_lead_to_the_plan_for_the_true_times():
-    outcome = replan(draw_project(3), seed=3)
+def test_a_month_of_replanning_ends_at_the_plan_for_the_true_times():
+    outcome = operate("trial", seed=3)
 
-    assert not outcome.first_meets_slo
-    assert (outcome.meets_slo, outcome.is_steady, outcome.baseline_is_close) == (True, True, True)
-    assert outcome.cost <= 1.1
+    assert (outcome["harmful_hours"], outcome["meets_slo"]) == ([], True)
+    assert outcome["cost"] <= 1.1

@@ -6,7 +6,7 @@ from coe.deploy.image import container_image
 from coe.deploy.manifests import Fields, without_none
 from coe.deploy.manifests.node_selection import tolerations
 from coe.deploy.manifests.pod_settings import pod_selector, security_context
-from coe.deploy.node_groups import FOLDER, ClusterSetup, cluster_name, node_groups
+from coe.deploy.node_groups import FOLDER, ClusterSetup, cluster_groups, cluster_name, node_groups
 from coe.types.servers import AnyPlan
 
 BUDGET = "disruption-budget.yaml"
@@ -41,7 +41,7 @@ def describe_drains(plan: AnyPlan, setup: ClusterSetup) -> list[str]:
     """Return the lines of the file's header."""
     settings = setup.kubernetes
     pod = "worker" if settings.protect_head else "pod"
-    is_autoscaled = any(group.more for group in node_groups(plan, setup.max_routers, setup.scaling))
+    is_autoscaled = any(group.more for group in cluster_groups(plan, setup))
 
     lines = [f"Drains take one {pod} at a time."]
     if is_autoscaled and not settings.budget_controller:

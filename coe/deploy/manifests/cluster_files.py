@@ -55,6 +55,7 @@ from coe.deploy.node_groups import (
     NodeGroup,
     check_no_api_keys,
     check_whole_machines,
+    cluster_groups,
     cluster_name,
     extras,
     gate_digests,
@@ -236,7 +237,7 @@ def _router_notes(plan: AnyPlan, setup: ClusterSetup) -> Iterator[str]:
 
 def _quota_notes(plan: AnyPlan, setup: ClusterSetup) -> Iterator[str]:
     """Yield a note on each family quota that the node groups could exceed together."""
-    groups = node_groups(plan, setup.max_routers, setup.scaling)
+    groups = cluster_groups(plan, setup)
     largest = {group.offer.node_type: group.count + group.more for group in groups}
     is_enforced = setup.scaling is not None and setup.scaling.policy == "reach" and setup.max_routers == 1
 
@@ -358,7 +359,7 @@ def _left_out(what: str, error: InvalidInput) -> list[str]:
 
 
 def _bill(plan: AnyPlan, setup: ClusterSetup) -> Iterator[str]:
-    groups = node_groups(plan, setup.max_routers, setup.scaling)
+    groups = cluster_groups(plan, setup)
     if any(group.more for group in groups):
         yield from _autoscaled_bill(groups, _ceiling_usd_per_hour(plan, setup))
     else:

@@ -46,6 +46,7 @@ from coe.deploy.node_groups import (
     NodeGroup,
     api_keys,
     check_guarded,
+    cluster_groups,
     cluster_name,
     environment,
     node_groups,
@@ -104,7 +105,7 @@ def ray_service(plan: AnyPlan, serve: dict[str, Any], setup: ClusterSetup) -> Fi
     which the nodes' owner has to set. Raises `InvalidInput` for plans that it cannot express, and where no Kubernetes resource is
     known for an accelerator.
     """
-    groups = node_groups(plan, setup.max_routers, setup.scaling)
+    groups = cluster_groups(plan, setup)
     problems = [
         Problem(f"offer {g.offer.node_type}: accelerator", "has no known Kubernetes resource name", g.offer.accelerator)
         for g in groups

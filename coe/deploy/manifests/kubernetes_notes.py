@@ -19,7 +19,7 @@ from coe.deploy.manifests.kuberay import (
     tokens_secret,
 )
 from coe.deploy.manifests.pod_settings import ROLE_LABEL, SERVICE_LABEL, api_keys_secret, hub_secret
-from coe.deploy.node_groups import FOLDER, ClusterSetup, api_keys, cluster_name, gate_files, node_groups
+from coe.deploy.node_groups import FOLDER, ClusterSetup, api_keys, cluster_groups, cluster_name, gate_files
 from coe.types import Plan
 from coe.types.billing import DISK_GB
 from coe.types.servers import AnyPlan
@@ -76,7 +76,7 @@ def kubernetes_notes(plan: AnyPlan, serve: dict[str, Any], setup: ClusterSetup) 
 
 
 def _node_notes(plan: AnyPlan, serve: dict[str, Any], setup: ClusterSetup) -> Iterator[str]:
-    groups = node_groups(plan, setup.max_routers, setup.scaling)
+    groups = cluster_groups(plan, setup)
     if any(group.more for group in groups):
         yield (
             "Ray adds and removes pods; to save rent, their node pools must autoscale too "

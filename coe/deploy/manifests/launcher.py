@@ -22,9 +22,9 @@ from coe.deploy.node_groups import (
     FOLDER,
     ClusterSetup,
     NodeGroup,
+    cluster_groups,
     cluster_name,
     environment,
-    node_groups,
     slugs,
 )
 from coe.errors import InvalidInput, Problem
@@ -79,7 +79,7 @@ def launcher(plan: AnyPlan, setup: ClusterSetup) -> Fields:
     Raises `InvalidInput` with the reason why the plan cannot be launched: an offer without a cloud or machine type that we know,
     several clouds or regions, accelerators that the machine cannot have, a program that cannot be installed.
     """
-    groups = node_groups(plan, setup.max_routers, setup.scaling)
+    groups = cluster_groups(plan, setup)
     cloud = _agreed(
         [provider_names.provider(g.offer) for g in groups], groups, "provider", (provider_names.AWS, provider_names.GCP)
     )

@@ -10,7 +10,7 @@ from coe.cluster.labels import node_cpus
 from coe.cluster.ports import REPLICA_PORTS_ENV
 from coe.deploy.manifests import Fields
 from coe.deploy.manifests.pod_settings import pod_selector
-from coe.deploy.node_groups import ClusterSetup, cluster_name, node_groups
+from coe.deploy.node_groups import ClusterSetup, cluster_groups, cluster_name
 from coe.router.scaling import deployed_placements, replica_bounds, replicas_per_node
 from coe.types import Plan
 from coe.types.servers import AnyPlan
@@ -51,7 +51,7 @@ class FixedPorts:
         replicas = 2 * _max_replicas_on_a_node(plan, setup)
 
         # Ray starts one idle worker process for each CPU.
-        cpus = max(node_cpus(group.offer) for group in node_groups(plan, setup.max_routers, setup.scaling))
+        cpus = max(node_cpus(group.offer) for group in cluster_groups(plan, setup))
         workers = replicas + cpus + _OTHER_PROCESSES
 
         return cls(

@@ -88,13 +88,18 @@ class Classifiers(ProjectKind):
         return Output(str(check), notes=notes, failure=failure)
 
     def plan(self, options: PlanOptions, notify: Notify) -> Output:
-        del notify
+        from coe.project.classifiers.stages.trial import run_trial, trial_offer
+
         if options.regions is not None:
             from coe.project.classifiers.regions import plan_regions
 
             return plan_regions(self.results, options.regions, options.write, as_json=options.as_json)
 
-        if options.measure is not None:
+        if options.measure is not None and options.trial is not None:
+            run_trial(
+                self.results.stages.plans, options.measure, trial_offer(self.results.prices, options.trial), notify
+            )
+        elif options.measure is not None:
             self.results.measure(options.measure)
 
         plan = current = self.results.plan()
@@ -129,8 +134,10 @@ class Classifiers(ProjectKind):
 
         if options.write is not None:
             from coe.project.classifiers.serve.serve_config import write_cluster_files
+            from coe.project.classifiers.stages.trial import trial_offer
 
-            notes = write_cluster_files(self.results, options.write)
+            trial = None if options.trial is None else trial_offer(self.results.prices, options.trial)
+            notes = write_cluster_files(self.results, options.write, trial)
             return Output(notes=[*notes, written_files_note(options.write)])
 
         placement = placement_text(self.results.stages.plans, plan, has_fleets=options.has_details)

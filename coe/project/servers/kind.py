@@ -52,7 +52,7 @@ class SelfHosted(Gateway):
     def plan(self, options: PlanOptions, notify: Notify) -> Output:
         from coe.servers.planning.report import difference_text, plan_text
 
-        refuse_options(svg=options.svg, regions=options.regions, yaml=options.as_yaml)
+        refuse_options(svg=options.svg, regions=options.regions, yaml=options.as_yaml, trial=options.trial)
         self._need_promise()
         if options.measure is not None:
             from coe.project.servers.measuring import measure_servers

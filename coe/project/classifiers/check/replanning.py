@@ -12,6 +12,7 @@ import numpy as np
 from coe.cost.fees import HOSTED, deployment_placements
 from coe.cost.machines import is_part_of_here
 from coe.errors import Command, Infeasible
+from coe.project.classifiers.check.evidence_tips import headroom_notes, trial_notes
 from coe.project.classifiers.check.plan_text import node_list
 from coe.project.classifiers.stages.pipeline import Stages
 from coe.project.classifiers.stages.stored_results import stored_advice
@@ -22,6 +23,7 @@ from coe.report import formatting
 from coe.report.money import SAME, dollars, monthly
 from coe.report.pricing.timeline import is_autoscaled, is_stand_in
 from coe.report.speeds import TOLERANCE, is_deviation
+from coe.scheduler.automatic_target import AUTOMATIC_TARGET
 from coe.scheduler.corrections import batch_curves, corrected_profiles, describe_range, is_written, slowdown_at
 from coe.scheduler.request import PlanRequest
 from coe.scheduler.schedule import schedule
@@ -42,6 +44,7 @@ def replanning_notes(project: ProjectFolder, stages: Stages, plan: Plan, request
         reasons = [*_timing_reasons(served, plan, request.profiles), *_reach_reasons(served, plan)]
         reasons += _deployment_reasons(served, plan)
         reasons += _load_reasons(served, plan) if follows_ledger else ()
+        reasons += _target_reasons(served, plan)
         if reasons or served.observations != plan.observations:
             yield _plan_change(served, plan, reasons)
 
@@ -49,6 +52,8 @@ def replanning_notes(project: ProjectFolder, stages: Stages, plan: Plan, request
         yield from _measured_notes(plan, plan.observations.timings)
         yield from _awaited_batches(plan, plan.observations.timings)
     yield from _contradictions(stages, plan, request)
+    yield from headroom_notes(stages.plans, plan, request)
+    yield from trial_notes(stages.plans, plan, request)
 
 
 # --- The running plan and the new one ---
@@ -140,6 +145,12 @@ def _reach_reasons(served: Plan, plan: Plan) -> Iterator[str]:
                     yield f"{shown} of the queries reach {' + '.join(tier.members)} (planned: {expected})"
 
 
+def _target_reasons(served: Plan, plan: Plan) -> Iterator[str]:
+    if served.inputs.get(AUTOMATIC_TARGET) != plan.inputs.get(AUTOMATIC_TARGET):
+        target, planned = plan.workload.target_utilisation, served.workload.target_utilisation
+        yield f"the target utilization is {target:.0%} (planned: {planned:.0%})"
+
+
 def _load_reasons(served: Plan, plan: Plan) -> Iterator[str]:
     for name, load_per_s, planned_per_s in (
         ("peak", plan.workload.rate_per_s, served.workload.rate_per_s),
@@ -169,6 +180,8 @@ def _measured_notes(plan: Plan, timings: Sequence[ObservedTiming]) -> Iterator[N
             unmeasured.append(
                 f"{name} (planned at {ratio}x its estimate, as measured before the model or data changed)"
             )
+        elif timing is not None and timing.is_trial:
+            measured.append(f"{name} (in a trial, with {describe_range(timing)})")
         elif timing is not None:
             beyond = f", extrapolated to {placement.batch_size}" if placement.batch_size > timing.batch_range[1] else ""
             beyond = beyond if timing.has_full_batches else "; larger ones are estimates"

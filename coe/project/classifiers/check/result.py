@@ -55,6 +55,7 @@ __all__ = ["Check", "LabeledAccuracy"]  # earlier pickles look for both in this 
 _FLEET_CODES: tuple[NoteCode, ...] = (
     "measured_timings",
     "awaiting_evidence",
+    "promising_gpu",
     "cost_ceiling",
     "no_standby",
     "deployment_replicas",

@@ -27,7 +27,7 @@ from coe.report.sums.totals import NodeTime, Totals
 from coe.report.sums.window import cut_span
 from coe.scheduler.deployment_evidence import with_deployment_timings
 from coe.scheduler.evidence import HISTORY_S, MIN_TRAFFIC_S, ServedTraffic, latest, pooled
-from coe.scheduler.reach_evidence import current_reaches, updated_reaches
+from coe.scheduler.reach_evidence import WEEK_S, current_reaches, has_seen_whole_cycle, updated_reaches
 from coe.scheduler.stored_timings import current_timings
 from coe.scheduler.timing_evidence import updated_timings
 from coe.storage import files
@@ -87,8 +87,20 @@ def _updated(stages: Stages, hours: Sequence[ServedTraffic]) -> tuple[Observatio
     sample = stages.predictions.table().split(CERTIFICATION_SPLIT)
     reaches, waiting = updated_reaches(stages.plans.observed_reaches(), hours, sample)
 
-    reaches = current_reaches(reaches, sample, stages.students.rows_fingerprint)
-    return Observations(timings=current_timings(timings, estimates), reaches=reaches), waiting
+    is_within_plan = _peak_per_s(latest(hours, WEEK_S)) <= TOLERATED_LOAD * stages.requirements.load.peak_per_s
+    has_cycle = is_within_plan and (stages.plans.observed_rows() or has_seen_whole_cycle(hours, sample))
+
+    rows = stages.students.rows_fingerprint
+    observations = Observations(
+        timings=current_timings(timings, estimates),
+        reaches=current_reaches(reaches, sample, rows),
+        observed_rows=rows if has_cycle else "",
+    )
+    return observations, waiting
+
+
+def _peak_per_s(hours: Sequence[ServedTraffic]) -> float:
+    return max((hour.load_per_s for hour in hours if hour.duration_s >= MIN_LOAD_S), default=0.0)
 
 
 def _awaited_load(project: ProjectFolder) -> str:
@@ -106,7 +118,7 @@ def _awaits_new_rows(project: ProjectFolder, stages: Stages, served: Plan) -> bo
 
 
 def _load_warnings(stages: Stages, hours: Sequence[ServedTraffic]) -> Iterator[Note]:
-    peak_per_s = max((hour.load_per_s for hour in latest(hours, DAY_S) if hour.duration_s >= MIN_LOAD_S), default=0.0)
+    peak_per_s = _peak_per_s(latest(hours, DAY_S))
     planned_per_s = stages.requirements.load.peak_per_s
     if peak_per_s > TOLERATED_LOAD * planned_per_s:
         yield Note(

@@ -118,11 +118,14 @@ def project_serve_config(
     )
 
 
-def write_cluster_files(project: ClassifierProject, folder: Path) -> tuple[str, ...]:
+def write_cluster_files(project: ClassifierProject, folder: Path, trial: Offer | None = None) -> tuple[str, ...]:
     """Write the files that launch the plan's nodes and serve it, and return notes for the user."""
     refuse_own_folder(project, folder)
     source = with_results(project, project.deployment_record(project.plan()))
     plan = source.plan
+    if trial is not None and not any(offer.accelerators_per_node for offer in plan.offers):
+        rule = "needs a plan with GPUs, because the nodes' image has no GPU packages otherwise"
+        raise InvalidInput(Problem("--trial", rule, trial.node_type, "put a model on that type under `placement`"))
 
     # A single router that shares its node with models stays on the head.
     router = plan.router
@@ -140,7 +143,7 @@ def write_cluster_files(project: ClassifierProject, folder: Path) -> tuple[str, 
 
     references = list(file_references(plan).values())
     with upgrade_notes(project, plan, notes.append):
-        notes += write_files(project, plan, references, config, folder, samples, report_settings(project))
+        notes += write_files(project, plan, references, config, folder, samples, report_settings(project), trial=trial)
     return (*notes, *_server_notes(source, plan), *ceiling_notes(plan, source.file.service.scaling))
 
 

@@ -5,6 +5,7 @@ from __future__ import annotations
 from collections.abc import Sequence
 from contextlib import suppress
 from dataclasses import dataclass, replace
+from functools import partial
 
 from coe.cascade.accuracy_bounds import most_accurate_first
 from coe.cascade.answer_profile import answer_profile
@@ -22,7 +23,12 @@ from coe.project.classifiers.stages.pricing import PROFILES_FILE, Pricing
 from coe.project.classifiers.stages.reference_answers import PREDICTIONS_FILE
 from coe.project.classifiers.stages.requirements import Requirements
 from coe.project.classifiers.stages.stored_baseline import store_baseline_inputs
-from coe.project.classifiers.stages.stored_results import RESULTS, have_built_in_rules, unless_known_infeasible
+from coe.project.classifiers.stages.stored_results import (
+    RESULTS,
+    have_built_in_rules,
+    stored_advice,
+    unless_known_infeasible,
+)
 from coe.project.classifiers.stages.timings import Timings
 from coe.project.folder import ProjectFolder, location, showing
 from coe.project.kind import Load, WhatIf
@@ -30,6 +36,7 @@ from coe.project.offers import account_of, is_cluster
 from coe.project.quantities import in_numbers
 from coe.report.money import EXPLICIT_CASCADE, dollars, monthly
 from coe.scheduler.api import validate_certificates, validate_members
+from coe.scheduler.automatic_target import AUTOMATIC_TARGET, automatic_target, obstacle
 from coe.scheduler.corrections import batch_curves, reweighted
 from coe.scheduler.effort import ADVICE_PROGRAMS, Effort, WorkBudget
 from coe.scheduler.evidence import ITEM_SIZE, REVISION
@@ -118,7 +125,7 @@ class Plans:
             scaling = scaling.model_copy(update={"target_utilization": workload.target_utilisation})
 
         table = self.predictions.table()
-        return PlanRequest(
+        request = PlanRequest(
             self._published_pool(),
             reweighted(table.split(SPLIT), self.observed_reaches()),
             self.timings.profiles(),
@@ -144,6 +151,24 @@ class Plans:
             progress=lambda done, total: project.progress("optimizing the placement", done, total),
         )
 
+        is_automatic = project.file.promise is not None and project.file.promise.target_utilization == "auto"
+        return self.with_automatic_target(request) if is_automatic and UTILIZATION_KEYS.isdisjoint(changes) else request
+
+    def with_automatic_target(self, request: PlanRequest) -> PlanRequest:
+        """Return a request whose models, including the baseline's, have the target of `target_utilization: auto`."""
+        observations = self._observations()
+        if obstacle(request, observations):
+            return request
+
+        choose = partial(automatic_target, request, observations)
+        target = stored_advice(self.project, "automatic-target", float | None, request, choose, observations)
+        return replace(request, model_utilization=target)
+
+    def observed_rows(self) -> str:
+        """Return `Observations.observed_rows`, unless the data has changed since."""
+        rows = (stored_observations(self.project.cache) or Observations()).observed_rows
+        return rows if rows and rows == self.students.rows_fingerprint else ""
+
     def observed_reaches(self) -> tuple[ObservedReach, ...]:
         """Return the service's stored escalation shares, unless the data has changed since."""
         observations = stored_observations(self.project.cache)
@@ -155,7 +180,10 @@ class Plans:
 
     def _observations(self) -> Observations | None:
         """Return the measurements that plans use, or None if there are none."""
-        return Observations(timings=self.timings.applied_timings(), reaches=self.observed_reaches()) or None
+        timings = self.timings.applied_timings()
+        return (
+            Observations(timings=timings, reaches=self.observed_reaches(), observed_rows=self.observed_rows()) or None
+        )
 
     def plan_for(self, request: PlanRequest) -> Plan:
         """Return the cheapest plan for a request, whose cascades may be uncertified.
@@ -265,6 +293,8 @@ class Plans:
             inputs[EXPLICIT_CASCADE] = digest(self.project.file.cascade)
         if (baseline_profiles := self.timings.baseline_profiles()) is not None:
             inputs["timings of the baseline"] = baseline_profiles.fingerprint()
+        if request.model_utilization is not None:
+            inputs[AUTOMATIC_TARGET] = f"{request.model_utilization:g}"
         if request.pins:
             inputs["placement"] = digest(self.project.file.placement)
         if (observations := self._observations()) is not None:

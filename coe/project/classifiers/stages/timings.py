@@ -52,7 +52,7 @@ from coe.scheduler.evidence import model_version
 from coe.scheduler.stored_timings import Estimates, current_timings
 from coe.storage import files
 from coe.students.training import text_encoder_recipe
-from coe.types import Member, Pool, Profile, Profiles
+from coe.types import Member, Offer, Pool, Profile, Profiles
 from coe.types.observations import ObservedTiming
 from coe.types.pool import SERVER_RUNNER
 
@@ -319,6 +319,12 @@ class Timings:
                     raise
                 announce(self._project, f"Only the servers were measured. {error}")
         return self._cached_profiles()
+
+    def measure_type(self, address: str, offer: Offer) -> list[Profile]:
+        """Profile the models on one instance type of a cluster, without storing the profiles."""
+        hardware = self._pricing.hardware
+        prices = hardware.prices.model_copy(update={"offers": (offer,)})
+        return self._profile_on_cluster(address, replace(hardware, prices=prices))
 
     def servers(self) -> list[ServerProfiles]:
         """Return the source of the profiles of each model whose server `coe` starts."""

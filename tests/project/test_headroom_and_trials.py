@@ -1,0 +1,122 @@
+"""Measurements lower the headroom with `target_utilization: auto`, and a trial measures another GPU type."""
+
+from __future__ import annotations
+
+import re
+from contextlib import nullcontext
+
+import pytest
+import yaml
+
+import coe
+from benchmarks.classifiers.virtual_service import write_project
+from coe.errors import InvalidInput
+from coe.project.classifiers.live import observing
+from coe.project.classifiers.stages.timings import Timings
+from coe.project.kind import PlanOptions
+from coe.project.on_cluster import remember
+from coe.project.opening import kind_of
+from coe.report.money import monthly
+from coe.report.sums.totals import Totals
+from coe.scheduler.corrections import scaled_profile
+from coe.scheduler.evidence import ServedTraffic
+from coe.types import Profiles
+from tests.journeys.commands import run
+from tests.project.test_replanning import edit, scores
+
+pytestmark = pytest.mark.slow
+
+GUARANTEE = "differs: at most 2% from large"
+
+
+@pytest.fixture
+def serve(tmp_path, monkeypatch):
+    """Return a function that gives a project a ledger of hours in which everything went as planned."""
+    monkeypatch.setenv("HOME", str(tmp_path))
+    monkeypatch.setenv("RAY_TMPDIR", str(tmp_path))
+    monkeypatch.delenv("RAY_ADDRESS", raising=False)
+
+    def serve_as_planned(project, plan, hours, load=1.0):
+        reached = [round(3600 * load * plan.workload.rate_per_s * share) for share in plan.stats.reach]
+        totals = Totals(2)
+        totals.answered = [reached[0] - reached[1], reached[1]]
+        for placement, curve in zip(plan.placements, plan.batch_curves, strict=True):
+            tier = plan.cascade.tier_of(placement.member)
+            calls = totals.calls[tier, placement.member, placement.node_type]
+            calls.calls = calls.items = calls.ok_items = reached[tier] * placement.traffic
+            calls.times.add(placement.batch_size, curve.busy_s[-1], calls=1000)
+
+        remember(project.cache, plan)
+        history = [ServedTraffic(plan, totals, 3600.0 * hour) for hour in range(1, hours + 1)]
+        monkeypatch.setattr(observing, "served_hours", lambda _: history)
+
+    return serve_as_planned
+
+
+def note_of(check, code):
+    return " ".join(note.text for note in check.all_notes if note.code == code)
+
+
+def test_the_automatic_target_follows_the_evidence(tmp_path, serve):
+    project = write_project(tmp_path, scores(4000), GUARANTEE, "placement: {large: {share: 1}}\n")
+    first = project.plan()
+    serve(project, first, hours=23)
+    assert not note_of(project.check(), "automatic_target")
+
+    serve(project, first, hours=24)
+    check = project.check()
+    assert check.plan.nodes == first.nodes, "an existing project keeps 60%"
+
+    project = edit(tmp_path, "p99:", "target_utilization: auto, p99:")
+    automatic = project.check()
+    month = monthly(automatic.plan)
+    assert f"${month.usd:,.0f} a month instead of" in note_of(check, "automatic_target")
+    assert automatic.plan_change.reasons == ["the target utilization is 80% (planned: 60%)"]
+    assert month.single_usd < monthly(first).single_usd, "the baseline gets the same target"
+
+    serve(project, first, hours=24, load=1.3)
+    overloaded = project.check()
+    assert overloaded.plan.nodes == first.nodes
+    assert "stays at 60%" in note_of(overloaded, "awaiting_evidence")
+
+
+def test_a_quoted_trial_moves_the_plan_to_a_faster_type(tmp_path, serve, monkeypatch):
+    folder = tmp_path / "shop"
+    folder.mkdir()
+    write_project(folder, scores(4000), GUARANTEE, "service: {access: {anyone: true}}\n")
+    edit(folder, "aws/c7i.large", "aws/c7i.large, aws/g4dn.xlarge, aws/g6.xlarge")
+    project = edit(folder, "{1: 100 ms, 8: 800 ms}", "{1: 9 s}, T4: {1: 80 ms, 8: 640 ms}, L4: {1: 70 ms, 8: 560 ms}")
+
+    # The written timings stand in for the estimates of a real network.
+    written = Timings._all_profiles
+
+    def as_estimates(*arguments):
+        profiles = written(*arguments).profiles
+        return Profiles(profiles=tuple(profile.model_copy(update={"origin": "estimated"}) for profile in profiles))
+
+    monkeypatch.setattr(Timings, "_all_profiles", as_estimates)
+
+    first = project.plan()
+    serve(project, first, hours=1)
+    quote = note_of(project.check(), "promising_gpu")
+    node_type = re.search(r"\(\$0\.\d\d\): coe plan .*--measure ADDRESS --trial (\S+)", quote)[1]
+    assert node_type not in first.node_counts
+
+    run(folder, "plan", "--write", str(tmp_path / "cluster"), "--trial", node_type)
+    groups = yaml.safe_load((tmp_path / "cluster/aws.yaml").read_text())["available_node_types"].values()
+    (added,) = (group for group in groups if group["node_config"]["InstanceType"] == node_type)
+    assert (added["min_workers"], added["max_workers"]) == (0, 1)
+
+    estimate = project.profiles().find("large", project.prices.offer(node_type).accelerator)
+    monkeypatch.setattr("coe.deploy.trial_node.rented_node", lambda *_: nullcontext())
+    monkeypatch.setattr(Timings, "_profile_on_cluster", lambda *_: [scaled_profile(estimate, 0.4)])
+    kind_of(project).plan(PlanOptions(measure="127.0.0.1:1", trial=node_type, as_json=True), print)
+
+    check = coe.open(folder).check()
+    assert node_type in check.plan.node_counts
+    assert monthly(check.plan).usd < 0.9 * monthly(first).usd
+    assert "in a trial" in note_of(check, "measured_timings")
+    assert not note_of(check, "promising_gpu")
+
+    with pytest.raises(InvalidInput, match="must be an on-demand instance type with GPUs"):
+        kind_of(project).plan(PlanOptions(measure="127.0.0.1:1", trial="c7i.large"), print)
