@@ -13,6 +13,7 @@ from coe.errors import Infeasible
 from coe.report.speeds import TOLERANCE
 from coe.scheduler.request import PlanRequest
 from coe.scheduler.schedule import schedule
+from coe.scheduler.stored_timings import shows_throughput
 from coe.simulator import verify
 from coe.types import Placement, Plan
 from coe.types.observations import Observations
@@ -67,7 +68,7 @@ def _max_utilization(plan: Plan, placement: Placement, observations: Observation
         for timing in observations.timings
         if timing.member in placement.members
         and timing.accelerator == plan.device(placement).accelerator
-        and timing.has_full_batches
+        and shows_throughput(timing, placement.batch_size)
         and not timing.is_inherited
     ]
     return 1 / ((1 + TOLERANCE) ** 2 * (1 + max(errors))) if len(errors) == len(placement.members) else 0.0

@@ -14,7 +14,7 @@ import numpy as np
 from numpy.typing import ArrayLike
 
 from coe.cost.fees import HOSTED
-from coe.report.speeds import is_deviation, slowdown_of_larger
+from coe.report.speeds import SIMILAR_FACTOR, is_deviation, slowdown_of_larger
 from coe.scheduler.corrections import is_written, seconds_at
 from coe.types import FloatArray, Profile, Profiles
 from coe.types.observations import ObservedTiming
@@ -90,6 +90,13 @@ def _with_ratios(timing: ObservedTiming, profile: Profile, factors: FloatArray, 
     else:
         times = time_fields(profile, batch_sizes_of(profile), extended_ratios(profile, timing.batch_sizes, factors))
     return timing.model_copy(update={**times, "item_size": estimates.item_size})
+
+
+def shows_throughput(timing: ObservedTiming, batch_size: int) -> bool:
+    """Return whether the measured batches were about as efficient as those of a planned size."""
+    sizes = np.array([min(timing.batch_range[1], batch_size), batch_size])
+    measured_s, planned_s = np.interp(sizes, timing.batch_sizes, timing.seconds) / sizes
+    return bool(measured_s <= SIMILAR_FACTOR * planned_s)
 
 
 def can_inherit(profile: Profile) -> bool:

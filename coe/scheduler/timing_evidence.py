@@ -15,13 +15,14 @@ import numpy as np
 from coe.report import formatting
 from coe.report.speeds import SIMILAR_FACTOR, Speed, measure_speeds
 from coe.scheduler.corrections import assumed_slowdown, batch_curves, slowdown_at
-from coe.scheduler.evidence import HISTORY_S, ITEM_SIZE, MIN_TRAFFIC_S, ServedTraffic, pooled, served_version
+from coe.scheduler.evidence import HISTORY_S, ITEM_SIZE, MIN_TRAFFIC_S, ServedTraffic, latest, pooled, served_version
 from coe.scheduler.stored_timings import (
     Estimates,
     batch_sizes_of,
     can_inherit,
     extended_ratios,
     inherited_ratios,
+    shows_throughput,
     time_fields,
 )
 from coe.types import FloatArray, Placement, Plan, Profile
@@ -99,17 +100,15 @@ def _updated(
 
     speeds = [period.speed for period in periods]
     is_inherited = periods[-1].former_estimate is not None
-    had_full_batches = previous is not None and previous.has_full_batches
-    has_full_batches = had_full_batches or any(speed.has_full_batches for speed in speeds)
-
-    is_same_kind = previous is not None and (previous.is_inherited, had_full_batches) == (
-        is_inherited,
-        has_full_batches,
-    )
-    if previous is not None and is_same_kind and not previous.is_trial and not differs:
-        return previous
-
     largest = max(max(speed.batch_range[1], round(speed.all_slowdowns[-1].batch_size)) for speed in speeds)
+    full_sizes = {speed.placement.batch_size for speed in speeds if speed.has_full_batches}
+
+    if previous is not None and not differs:
+        has_same_source = previous.is_inherited == is_inherited and not previous.is_trial
+        shows_more = largest > known_up_to and not all(shows_throughput(previous, size) for size in full_sizes)
+        if has_same_source and not shows_more:
+            return previous
+
     return ObservedTiming(
         member=profile.member,
         accelerator=profile.accelerator,
@@ -122,7 +121,7 @@ def _updated(
         error=round(max(deciding[-1].all_slowdowns[-1].error, min(speed.ambiguity for speed in speeds)), 3),
         date=formatting.day(periods[-1].end_s),
         is_inherited=is_inherited,
-        has_full_batches=has_full_batches,
+        has_full_batches=bool(full_sizes) or (previous is not None and previous.has_full_batches),
     )
 
 
@@ -170,7 +169,7 @@ def _ratios(period: _Period, profile: Profile, prior: FloatArray) -> FloatArray:
 def _periods_by_device(hours: Sequence[ServedTraffic], estimates: Estimates) -> dict[tuple[str, str], list[_Period]]:
     """Return the periods of the current models, by model and accelerator."""
     periods: dict[tuple[str, str], list[_Period]] = {}
-    with_calls = (hour for hour in hours if hour.totals.calls)
+    with_calls = (hour for hour in latest(hours, HISTORY_S) if hour.totals.calls)
 
     for _, group in groupby(with_calls, key=lambda hour: id(hour.plan)):
         own = list(group)

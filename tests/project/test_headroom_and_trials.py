@@ -24,7 +24,7 @@ from coe.types import Profiles
 from tests.journeys.commands import run
 from tests.project.test_replanning import edit, scores
 
-pytestmark = pytest.mark.slow
+pytestmark = pytest.mark.long
 
 GUARANTEE = "differs: at most 2% from large"
 

@@ -162,7 +162,7 @@ def test_every_view_prices_the_baseline_at_its_measured_speed(project, template,
     assert metrics["coe_replanning_monthly_savings_usd"] == pytest.approx(saved_usd, abs=NODE_USD + 1)
 
 
-@pytest.mark.parametrize("is_measured", [True, False])
+@pytest.mark.parametrize("is_measured", [pytest.param(True, marks=pytest.mark.long), False])
 def test_a_report_below_the_planned_load_has_the_baseline_of_a_check(project, is_measured):
     service = TimedService(project, 0.4 * PLANNED_S, is_simulated=not is_measured)
     service.send(scores(4000), 63)
@@ -208,6 +208,7 @@ def test_written_timings_are_obeyed_with_a_warning_whose_remedy_works(template, 
     assert monthly(corrected.plan).usd < monthly(first).usd
 
 
+@pytest.mark.long
 def test_measurements_are_the_estimates_of_the_next_version(project):
     first = project.plan()
     serve(project, 1.5 * PLANNED_S, spread=0.9)
@@ -229,6 +230,7 @@ def test_measurements_are_the_estimates_of_the_next_version(project):
     assert any("planned at 1.5x its estimate" in note["text"] for note in check["notes"])
 
 
+@pytest.mark.long
 def test_an_easy_night_after_an_update_does_not_cut_the_fleet(project):
     first = project.plan()
     serve(project, PLANNED_S, queries=4000, spread=8, age_s=6 * 3600)

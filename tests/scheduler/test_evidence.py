@@ -48,11 +48,11 @@ def observe(planned, known, hours):
 
 
 def slowdowns(planned, observations, member="large"):
-    """Return the corrected time of a batch of 4 as a multiple of the estimate, by GPU type."""
+    """Return the corrected time of a single item, which every speed measures, as a multiple of the estimate, by GPU type."""
     estimates = planned[0].request.profiles
     corrected = corrected_profiles(estimates, observations.timings)
     return {
-        p.accelerator: float(seconds_at(corrected.find(member, p.accelerator), 4) / seconds_at(p, 4))
+        p.accelerator: float(seconds_at(corrected.find(member, p.accelerator), 1) / seconds_at(p, 1))
         for p in estimates.profiles
         if p.member == member and not p.accelerator.startswith("CPU")
     }

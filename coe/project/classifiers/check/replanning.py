@@ -27,6 +27,7 @@ from coe.scheduler.automatic_target import AUTOMATIC_TARGET
 from coe.scheduler.corrections import batch_curves, corrected_profiles, describe_range, is_written, slowdown_at
 from coe.scheduler.request import PlanRequest
 from coe.scheduler.schedule import schedule
+from coe.scheduler.stored_timings import shows_throughput
 from coe.types import Placement, Plan, Profiles
 from coe.types.base import significant
 from coe.types.notes import Note
@@ -184,7 +185,7 @@ def _measured_notes(plan: Plan, timings: Sequence[ObservedTiming]) -> Iterator[N
             measured.append(f"{name} (in a trial, with {describe_range(timing)})")
         elif timing is not None:
             beyond = f", extrapolated to {placement.batch_size}" if placement.batch_size > timing.batch_range[1] else ""
-            beyond = beyond if timing.has_full_batches else "; larger ones are estimates"
+            beyond = beyond if shows_throughput(timing, placement.batch_size) else "; larger ones are estimates"
             measured.append(f"{name} ({describe_range(timing)}, ±{timing.error:.0%}{beyond})")
         elif placement.api is None:
             unmeasured.append(name)
