@@ -71,7 +71,7 @@ def test_the_automatic_target_follows_the_evidence(tmp_path, serve):
     automatic = project.check()
     month = monthly(automatic.plan)
     assert f"${month.usd:,.0f} a month instead of" in note_of(check, "automatic_target")
-    assert automatic.plan_change.reasons == ["the target utilization is 80% (planned: 60%)"]
+    assert automatic.plan_change.reasons == ("the target utilization is 80% (planned: 60%)",)
     assert month.single_usd < monthly(first).single_usd, "the baseline gets the same target"
 
     serve(project, first, hours=24, load=1.3)

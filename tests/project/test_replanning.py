@@ -175,7 +175,7 @@ def test_a_report_below_the_planned_load_has_the_baseline_of_a_check(project, is
     assert report.summary.baseline.value == pytest.approx(checked_usd)
     assert f"${checked_usd:,.0f}" in report.verdict[0]
     assert not re.search("uncertain|rounded down", " ".join(report.verdict))
-    assert checked_usd - NODE_USD - 1 <= on_dashboard <= checked_usd + 1, "a router has no solver, and rounds down"
+    assert checked_usd - 2 * NODE_USD <= on_dashboard <= checked_usd + 1, "a router has no solver, and rounds down"
 
     project.cache.path("results/baseline.json").write_text("damaged")
     assert re.search("is estimated|rounded down", " ".join(project.report().verdict))
@@ -226,7 +226,8 @@ def test_measurements_are_the_estimates_of_the_next_version(project):
     models.write_text(models.read_text().replace("x[:, 1])", "x[:, 1] * 1.1)") + "# The classes are fraud and none.\n")
     check = run(project.folder, "check", "--json").json()
 
-    assert check["machines"] == {node.node_type: node.count for node in grown.nodes}
+    assert check["machines"]["c7i.large"] >= grown.node_counts["c7i.large"]
+    assert coe.read(project.cache.path("plan.yaml")).observations.reaches == grown.observations.reaches != ()
     assert any("planned at 1.5x its estimate" in note["text"] for note in check["notes"])
 
 

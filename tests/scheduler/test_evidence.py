@@ -48,7 +48,7 @@ def observe(planned, known, hours):
 
 
 def slowdowns(planned, observations, member="large"):
-    """Return the corrected time of a single item, which every speed measures, as a multiple of the estimate, by GPU type."""
+    """Return the corrected time of a single item as a multiple of the estimate, by GPU type."""
     estimates = planned[0].request.profiles
     corrected = corrected_profiles(estimates, observations.timings)
     return {
