@@ -51,7 +51,7 @@ class BaselineInputs(FrozenModel):
 
 def baseline_inputs(plan: Plan, request: PlanRequest) -> BaselineInputs | None:
     """Return the inputs of a plan's baseline, or None unless that is a fixed fleet of rented nodes."""
-    if plan.baseline is None or not _is_solvable(plan):
+    if plan.baseline is None or not _is_solvable(plan) or any(offer.paid for offer in request.prices.offers):
         return None
 
     name = plan.baseline.member

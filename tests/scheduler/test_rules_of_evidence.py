@@ -4,23 +4,28 @@ from __future__ import annotations
 
 from dataclasses import replace
 
+import numpy as np
 import pytest
 
 from benchmarks.planning.small_projects import TABLE, SmallProject, scaled_profiles
 from coe import machines
+from coe.report.summarise import gather
 from coe.report.sums.totals import Totals
+from coe.scheduler.baseline import cheapest_single_model
 from coe.scheduler.corrections import batch_curves, corrected_profiles, seconds_at
 from coe.scheduler.evidence import ServedTraffic, served_version
 from coe.scheduler.reach_evidence import current_reaches, updated_reaches
 from coe.scheduler.request import SPLIT
-from coe.scheduler.schedule import schedule
+from coe.scheduler.schedule import peak_plan, schedule
+from coe.scheduler.served_baseline import BaselineInputs, baseline_inputs, solve_baseline
 from coe.scheduler.stored_timings import Estimates, current_timings
 from coe.scheduler.timing_evidence import updated_timings
 from coe.types import BatchTiming, Cascade, Profiles, Tier
 from coe.types.batch_times import TimedBatch
 from coe.types.observations import Observations
-from coe.types.records import BatchRun
+from coe.types.records import BatchRun, NodeSpan
 from coe.types.shift import ShiftStatus
+from coe.types.sizes import ItemSizes, SizeCurve, WorkBySize
 from coe.types.sums import HOUR_S, RouterFacts
 from tests import factories
 
@@ -223,3 +228,24 @@ def test_a_share_keeps_its_ratio_for_a_new_version_but_ends_with_its_data(planne
     assert carried.reach[1] == pytest.approx(1.5 * plan.stats.reach[1], abs=0.002)
     assert current_reaches([carried], SAMPLE, "rows") == (carried,)
     assert current_reaches([carried], SAMPLE, "other rows") == ()
+
+
+# --- The baseline ---
+
+
+def test_stored_inputs_give_the_baseline_of_the_whole_request(planned):
+    plan, estimates = planned
+    by_size = WorkBySize(network=SizeCurve(sizes=(10, 500), work=(1, 50)))
+    profiles = Profiles(profiles=tuple(p.model_copy(update={"by_size": by_size}) for p in estimates.profiles.profiles))
+    sample = replace(SAMPLE, sizes=ItemSizes(np.random.default_rng(0).integers(10, 500, len(SAMPLE))))
+
+    project = SmallProject(plan.cascade, profiles, machines(["aws/g4dn.xlarge", "aws/c7i.xlarge"]), plan.workload)
+    request = replace(project.request, sample=sample, is_price_only=False)
+    plan = peak_plan(request)
+    inputs = BaselineInputs.model_validate_json(baseline_inputs(plan, request).model_dump_json())
+    idle = gather(plan, [NodeSpan("g4dn.xlarge", 1, 0.5, 0.0, 60.0)]).usage()
+
+    solved = solve_baseline(inputs, plan, idle, 600)
+
+    assert solved.cost == cheapest_single_model(request.at_load(600), [inputs.member]).cost
+    assert solved.nodes < plan.baseline.nodes
