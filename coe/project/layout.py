@@ -127,6 +127,7 @@ ENTRIES = (
         "record",
         "The service's measured times and load",
         "They are read from the ledger again",
+        version=2,
         is_drafted=True,
     ),
     StoreEntry(

@@ -105,6 +105,7 @@ class Observations(ExtendedModel):
     """The measurements of a project's services that its plans use in place of estimates.
 
     Attributes:
+        version: 1 in the files and plans of release 0.9.0, which keep their form.
         timings: At most one for each model and kind of device.
         reaches: Those of the cascades whose escalations differed from the data's, the latest last.
         observed_rows: The fingerprint of the project's data, once the service has shown a whole daily cycle with it.
@@ -112,7 +113,7 @@ class Observations(ExtendedModel):
 
     added: ClassVar[tuple[str, ...]] = ("observed_rows",)
     kind: Literal["observations"] = "observations"
-    version: Literal[1] = 1
+    version: Literal[1, 2] = 2
     timings: tuple[ObservedTiming, ...] = ()
     reaches: tuple[ObservedReach, ...] = ()
     observed_rows: str = ""

@@ -38,7 +38,7 @@ EDITS = {
     "code": lambda folder: _append(folder / "life_models.py", "# edited\n"),
 }
 REFUSALS = {
-    "sample": "has no recent sample of inputs|must be set to sample inputs|has only rows of the project",
+    "sample": "has no recent sample of inputs|must be set to sample inputs",
     "up": "no earlier release",
 }
 """The errors that are right in some states, besides a failed certification and the lack of another clone's rows."""

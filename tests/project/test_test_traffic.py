@@ -78,6 +78,19 @@ def test_a_load_test_before_a_round_certifies_nothing(project, is_marked):
     assert "rows.csv" in (project.folder / "coe.yaml").read_text()
 
 
+@pytest.mark.parametrize("is_marked", [True, False])
+def test_sampling_after_nothing_but_a_load_test_succeeds_and_keeps_the_data(project, is_marked):
+    file = project.folder / "coe.yaml"
+    file.write_text(file.read_text().replace(", history_rows: 10000", ""))
+    service = VirtualService(coe.open(project.folder))
+    service.send(DATA[:200], is_test=is_marked)
+    service.stop()
+
+    assert bool(run(project.folder, "sample").stdout.strip()) != is_marked
+    assert "Test traffic cannot certify" in run(project.folder, "sample", "--recertify").text
+    assert "rows.csv" in file.read_text()
+
+
 def test_bench_marks_its_requests(project):
     (request,) = _requests("http://127.0.0.1:1", project.data, [0], token=None)
 

@@ -2,6 +2,7 @@
 
 from __future__ import annotations
 
+import math
 import os
 import time
 from collections.abc import Iterator, Sequence
@@ -11,8 +12,9 @@ from pathlib import Path
 
 from coe.cost.fees import HOSTED_RUNNERS
 from coe.deploy.local_cluster import default_address
-from coe.errors import Command, InvalidInput, Problem, Unavailable
+from coe.errors import CoeError, Command, InvalidInput, Problem, Unavailable
 from coe.ledger.input_sample import Reservoir, merge_reservoirs, read_sample_files
+from coe.ledger.reading import readers_by_plan
 from coe.ledger.sums_file import replace_file
 from coe.project.classifiers.kind import Classifiers
 from coe.project.classifiers.live.answer_history import AnswerHistory
@@ -39,6 +41,11 @@ from coe.project.rounds import merge_rounds, read_rounds
 from coe.project.running import running
 from coe.storage import files
 from coe.types import Looks
+from coe.types.sums import HOUR_S
+
+
+class _OnlyTestTraffic(Exception):
+    """The sample has no query of a client, although the service has had a load test. That is no error of the user."""
 
 
 def export_sample(project: ProjectFolder) -> Output:
@@ -53,7 +60,11 @@ def export_sample(project: ProjectFolder) -> Output:
         store.add_samples(reservoirs)
         notes.append(f"the history for retraining has {len(store.latest(store.history.rows)):,} answered rows")
 
-    sample = _merged(project, reservoirs)
+    try:
+        sample = _merged(project, reservoirs)
+    except _OnlyTestTraffic:
+        return Output(notes=["nothing was written, because test traffic is not sampled", "next: wait for queries"])
+
     path, _ = _write_export(incumbent, sample, labels=None)
     replace_file(project.cache.path(LAST_EXPORT), sample.to_bytes())
 
@@ -91,7 +102,12 @@ def recertify(project: ProjectFolder, labels_path: Path | None) -> Output:
 
 def _replace_data(incumbent: Incumbent, record: SharedRecord, labels_path: Path | None) -> Output:
     project = incumbent.project
-    sample, labels = _sample_to_certify(incumbent, labels_path)
+    try:
+        sample, labels = _sample_to_certify(incumbent, labels_path)
+    except _OnlyTestTraffic:
+        text = "Test traffic cannot certify as live queries, so the current data and its certificate are kept."
+        return Output(text, notes=[f"{FILE} is unchanged", "next: wait for queries"])
+
     path, columns = _write_export(incumbent, sample, labels)
 
     with suppress(Unavailable):
@@ -160,11 +176,10 @@ def _current_sample(project: ProjectFolder) -> Reservoir:
 
 
 def _client_queries(incumbent: Incumbent, sample: Reservoir) -> Reservoir:
-    """Return a sample without replayed rows, or raise `InvalidInput` if it has no others."""
+    """Return a sample without replayed rows, or raise `_OnlyTestTraffic` if it has no others."""
     (queries,) = without_replayed_rows(incumbent, [sample])
     if not queries.rows:
-        rule = "has only rows of the project's data, which cannot certify as live queries"
-        raise InvalidInput(Problem("the sample of inputs", rule, remedy="wait for queries from clients"))
+        raise _OnlyTestTraffic
     return queries
 
 
@@ -186,8 +201,23 @@ def _merged(project: ProjectFolder, reservoirs: Sequence[Reservoir]) -> Reservoi
         remedy = f"set it to 10000, run `{Command('up')}`, and wait for queries"
         raise InvalidInput(Problem(f"{FILE}: service.ledger.input_rows", "must be set to sample inputs", "0", remedy))
 
+    if _has_recent_test_traffic(project):
+        raise _OnlyTestTraffic
+
     remedy = "wait for queries: the sample is saved periodically, and restarts when a drift alert fires"
     raise InvalidInput(Problem(str(project.folder), "has no recent sample of inputs", remedy=remedy))
+
+
+def _has_recent_test_traffic(project: ProjectFolder) -> bool:
+    """Return whether the ledger has test queries from the period that the sample covers."""
+    since_s = time.time() - HOUR_S * project.file.service.ledger.input_hours
+    with suppress(CoeError, OSError):
+        collect(project, is_optional=True)
+        for ledger in readers_by_plan(project.cache.path(LEDGER)):
+            ledger.limit_sums_to((since_s, math.inf))
+            if any(hour.test_requests and hour.last_s > since_s for hour in ledger.sums().hours):
+                return True
+    return False
 
 
 def _sample_files(project: ProjectFolder, now_s: float) -> dict[str, bytes]:

@@ -57,4 +57,7 @@ def run_trial(plans: Plans, address: str, offer: Offer, notify: Notify) -> None:
     served = last_served(cache)
     known = stored_observations(cache) or (served and served.observations) or Observations()
     if measured:
-        store_observations(cache, known.model_copy(update={"timings": with_trial(known.timings, measured, estimates)}))
+        timings = with_trial(known.timings, measured, estimates)
+        store_observations(
+            cache, Observations(timings=timings, reaches=known.reaches, observed_rows=known.observed_rows)
+        )
