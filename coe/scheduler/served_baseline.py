@@ -23,7 +23,7 @@ from coe.types.tables import PredictionTable
 
 
 class BaselineInputs(FrozenModel):
-    """What the baseline's fleet depends on, besides the load.
+    """The scheduler's inputs for the baseline's fleet, except for the load.
 
     Attributes:
         pool: The inputs and classes, with the baseline's model alone.

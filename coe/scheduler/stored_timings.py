@@ -25,7 +25,7 @@ _NOISE = 0.25
 
 @dataclass(frozen=True)
 class Estimates:
-    """What a project expects of its current models.
+    """The estimated timings of a project's current models.
 
     Attributes:
         profiles: Their profiles without any correction.

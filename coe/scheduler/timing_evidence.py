@@ -90,7 +90,7 @@ def _updated(
     sizes = batch_sizes_of(profile)
     assumed = np.full(len(sizes), unmeasured) if previous is None else slowdown_at(previous, profile, sizes)
 
-    # What was only inferred from smaller batches is inferred anew.
+    # Times that were extrapolated from smaller batches are recomputed.
     known_up_to = 0 if previous is None else previous.batch_range[1]
     prior = np.where(sizes <= known_up_to, assumed, np.minimum(assumed, unmeasured))
     ratios, deciding = _lasting_ratios(periods, profile, prior)
