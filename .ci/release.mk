@@ -19,7 +19,7 @@ prices: setup
 
 # Run the tests that CI leaves out. A second run continues where the first one stopped. TARGETS=test-long runs a part.
 test-release: setup
-	$(BIN)/python -m tests.release $(TARGETS)
+	$(BIN)/python -m tests.support.release $(TARGETS)
 
 # Costs are computed from the bundled price list, so a release requires hosted API prices that are at most 90 days old.
 release: setup

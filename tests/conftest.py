@@ -18,12 +18,12 @@ import hypothesis
 import pytest
 
 pytest_plugins = [
-    "tests.resume",
-    "tests.tiers",
-    "tests.skips",
-    "tests.times",
-    "tests.time_limit",
-    "tests.skl2onnx_support",
+    "tests.support.resume",
+    "tests.support.tiers",
+    "tests.support.skips",
+    "tests.support.times",
+    "tests.support.time_limit",
+    "tests.support.skl2onnx_support",
 ]
 
 GOLDEN = Path(__file__).parent / "golden"

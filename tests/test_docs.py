@@ -21,7 +21,7 @@ from coe.project.file import ProjectFile
 from docs.descriptions import INTERNAL_VARIABLES, VARIABLES
 from docs.reference import reference
 from tests.classifier.fixed_timings import fix_timings
-from tests.starter_case import write_quick_starter
+from tests.support.starter_case import write_quick_starter
 
 ROOT = Path(__file__).parent.parent
 PAGES = sorted([*(ROOT / "docs").glob("*.md"), *(ROOT.glob("*.md")), *(ROOT / "deployments").glob("*/*.md")])

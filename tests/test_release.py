@@ -7,8 +7,8 @@ from pathlib import Path
 
 import pytest
 
-from tests import release
-from tests.release_inputs import TEST_FILES, Inputs
+from tests.support import release
+from tests.support.release_inputs import TEST_FILES, Inputs
 
 pytestmark = pytest.mark.slow
 
@@ -44,7 +44,7 @@ def run(tmp_path, monkeypatch, capsys):
     monkeypatch.setattr(release, "TARGETS", ("test-long",))
     monkeypatch.chdir(tmp_path)
 
-    Path("Makefile").write_text(f"test-long:\n\t'{sys.executable}' -m pytest -p tests.resume $(WORKERS)\n")
+    Path("Makefile").write_text(f"test-long:\n\t'{sys.executable}' -m pytest -p tests.support.resume $(WORKERS)\n")
     Path("test_example.py").write_text(TESTS)
     Path(".gitignore").write_text("build\n__pycache__\n")
     subprocess.run(["git", "init", "-q"], check=True)
@@ -150,5 +150,5 @@ def test_each_target_depends_on_its_own_files_and_on_the_package(target, monkeyp
 
     assert any(fnmatch(path, TEST_FILES[target][0]) for path in inputs)
     assert "coe/serve.py" in inputs
-    assert target == "test-upgrade" or {"tests/conftest.py", "tests/tiers.py"} <= inputs
+    assert target == "test-upgrade" or {"tests/conftest.py", "tests/support/tiers.py"} <= inputs
     assert {path for path in tracked if "/test_" in path} - inputs

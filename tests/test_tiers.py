@@ -8,15 +8,15 @@ from pathlib import Path
 
 import pytest
 
-from tests.tiers import read_deferred
+from tests.support.tiers import read_deferred
 
 pytestmark = pytest.mark.slow
 
-PLUGINS = ("xdist.plugin", "tests.tiers", "tests.times", "tests.time_limit")
+PLUGINS = ("xdist.plugin", "tests.support.tiers", "tests.support.times", "tests.support.time_limit")
 
 # The machine's speed is fixed, and the limit is 0.1 s, so a test fails at 0.5 s.
 CONFTEST = """
-from tests import tiers, time_limit
+from tests.support import tiers, time_limit
 
 tiers.read_deferred = lambda: {{"test_example.py::test_short[1]", "test_example.py::TestLong.test_alone"}}
 time_limit.LIMIT_S = 0.1

@@ -38,7 +38,7 @@ from coe.cascade.search import search
 from coe.methods import agreement_cascades, idk_cascades
 from coe.types import Cascade, Claim
 from coe.types.tables import PredictionTable
-from tests import factories
+from tests.support import factories
 
 DELTA = 0.05
 EPSILON: dict[Claim, float] = {"excess": 0.02, "loss": 0.03, "disagreement": 0.05}

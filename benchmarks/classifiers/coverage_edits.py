@@ -22,7 +22,7 @@ from coe.cascade.space import Space
 from coe.cost.calls import constant
 from coe.types import Front, IntArray, Looks
 from coe.types.tables import PredictionTable
-from tests import factories
+from tests.support import factories
 
 EPSILON = 0.02
 REFERENCE = "large"

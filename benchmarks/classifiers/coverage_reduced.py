@@ -21,7 +21,7 @@ from coe.cost.calls import CallCosts
 from coe.router.outages import is_voter
 from coe.types import Cascade, Front, Tier
 from coe.types.tables import PredictionTable
-from tests import factories
+from tests.support import factories
 
 EPSILON = 0.02
 ROWS = 1000

@@ -34,7 +34,7 @@ import orjson
 import uvloop
 
 from benchmarks.gateway.caching_provider import PATHS, CachingProvider, Json, Prompt, Reply
-from tests.threaded_server import listening
+from tests.support.threaded_server import listening
 
 OPUS, SONNET, GPT = "claude-opus-4-5", "claude-sonnet-4-6", "gpt-5.5"
 CHEAP = {"mini": "gpt-5.4-mini", "nano": "gpt-5.4-nano"}

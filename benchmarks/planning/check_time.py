@@ -26,7 +26,7 @@ import numpy as np
 import yaml
 
 from benchmarks.figures import publish
-from tests.starter_case import write_quick_starter
+from tests.support.starter_case import write_quick_starter
 
 ROOT = Path(__file__).parents[2]
 SIZES = ((4, 5_000), (40, 5_000), (4, 50_000))

@@ -18,7 +18,7 @@ import coe
 from benchmarks.planning.small_projects import CPU_TYPES, GPU_SPEEDS, GPU_TYPES, SmallProject, benchmark_project
 from coe.scheduler.request import single_model_cascade
 from coe.types import BatchTiming, Cascade, Profile, Profiles, Tier
-from tests import factories
+from tests.support import factories
 
 FIRST_HARD_SEED = 30_000
 KINDS = ("CPU fleet", "tight SLO", "four tiers", "estimated times", "measured profiles")

@@ -14,7 +14,7 @@ from benchmarks.planning.small_projects import SmallProject
 from coe.cost.machines import name_of
 from coe.errors import Infeasible
 from coe.report.money import monthly, monthly_invoice_usd
-from tests import factories
+from tests.support import factories
 
 EXTRA_MODEL = "extra"
 """A recorded model that no drawn project has."""

@@ -16,7 +16,7 @@ from coe.scheduler.request import SPLIT, PlanRequest, single_model_cascade
 from coe.types import BatchTiming, Cascade, Link, Plan, Prices, Profile, Profiles, Scaling, Sites, Tier, Workload
 from coe.types.hardware import FamilyQuota
 from coe.types.loads import LoadCurve
-from tests import factories
+from tests.support import factories
 
 CPU_TYPES = ("aws/c7i.large", "aws/c7i.xlarge", "aws/c7i.2xlarge")
 GPU_TYPES = ("aws/g4dn.xlarge", "aws/g6.xlarge", "aws/g5.xlarge")

@@ -20,7 +20,7 @@ from statistics import median
 import yaml
 
 from benchmarks.figures import publish
-from tests.starter_case import write_quick_starter
+from tests.support.starter_case import write_quick_starter
 
 THREE_TYPES = ["aws/c7i.large", "aws/g4dn.xlarge", "aws/g6.xlarge"]
 GPU_TIMINGS = {

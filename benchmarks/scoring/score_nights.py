@@ -23,7 +23,7 @@ from pyarrow import parquet
 import coe
 from coe.report.jobs import Estimate
 from tests.scoring.provider import USD_PER_MILLION, Provider
-from tests.threaded_server import listening
+from tests.support.threaded_server import listening
 
 NIGHTS = 3
 GROWTH = 0.05

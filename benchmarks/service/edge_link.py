@@ -29,7 +29,7 @@ from coe.cluster.labels import NODE_TYPE_LABEL
 from coe.deploy.local_cluster import free_port
 from deployments.edge import train
 from tests.faults.slow_link import SlowLink, slow_link
-from tests.stock_cluster import BIN, HTTP_OPTIONS, START_NODE, StockCluster, stock_cluster
+from tests.support.stock_cluster import BIN, HTTP_OPTIONS, START_NODE, StockCluster, stock_cluster
 
 EXAMPLE = Path(train.__file__).parent
 IDLE_S = 10.0

@@ -32,7 +32,7 @@ import coe
 from benchmarks.figures import publish
 from coe.cluster.keeper import KEEPER
 from coe.project.starter import write_starter
-from tests.stock_cluster import BIN, HTTP_OPTIONS, TIMEOUT_S, StockCluster, stock_cluster
+from tests.support.stock_cluster import BIN, HTTP_OPTIONS, TIMEOUT_S, StockCluster, stock_cluster
 
 PORT = 8000
 """The default of both. `serve run` has no option for it."""

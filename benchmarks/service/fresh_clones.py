@@ -29,7 +29,7 @@ import yaml
 from benchmarks.figures import publish
 from coe.deploy.local_cluster import free_port
 from coe.report.reach import MIN_QUERIES
-from tests.stock_cluster import StockCluster, stock_cluster
+from tests.support.stock_cluster import StockCluster, stock_cluster
 
 DIGITS = Path(__file__).parents[2] / "deployments/digits"
 LOAD_PER_S = 10

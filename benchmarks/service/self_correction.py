@@ -31,7 +31,7 @@ import yaml
 from benchmarks.figures import publish
 from coe.cluster.labels import NODE_TYPE_LABEL
 from coe.deploy.local_cluster import free_port
-from tests.stock_cluster import START_NODE, StockCluster, stock_cluster
+from tests.support.stock_cluster import START_NODE, StockCluster, stock_cluster
 
 LOAD_PER_S = 20
 PLANNING_ROWS = 2000

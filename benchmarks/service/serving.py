@@ -206,7 +206,7 @@ def plan_of(
     columns: tuple[Column, ...] = (),
 ) -> Plan:
     """Three members in parallel, unanimous or on to the fourth; a replica of each, as in the composition."""
-    from tests.plan_case import place
+    from tests.support.plan_case import place
 
     target = "benchmarks.service.serving_apps:first_tier"
     members = tuple(

@@ -31,8 +31,8 @@ import coe
 from benchmarks.figures import publish
 from coe.cluster.labels import ACCELERATOR_LABEL, NODE_TYPE_LABEL, SERVE_ENV
 from coe.deploy.local_cluster import free_port
-from tests import factories
-from tests.stock_cluster import HTTP_OPTIONS, START_NODE, StockCluster, stock_cluster
+from tests.support import factories
+from tests.support.stock_cluster import HTTP_OPTIONS, START_NODE, StockCluster, stock_cluster
 
 VOTERS = ("small", "middle", "other")
 ROWS = 4000

@@ -11,7 +11,7 @@ from benchmarks.planning.published_gpu_times import MATRIX_PRODUCT_TFLOPS, publi
 from coe.cost.accelerators import accelerator
 from coe.cost.estimate import COUNTED_ERROR
 from coe.cost.gpu_rates import RATES
-from tests.published_data import DATA, needs_data
+from tests.support.published_data import DATA, needs_data
 
 
 def test_no_gpu_sustains_more_than_in_matrix_products():

@@ -21,7 +21,7 @@ from coe.methods.gate_search import learned_front
 from coe.methods.gates import Gate, read, save, sigmoid
 from coe.methods.logistic_gates import FEATURES, RIDGE, logistic_gate
 from coe.students.logistic import logistic_regression
-from tests import factories
+from tests.support import factories
 
 COST = {"small": 0.1, "middle": 0.16, "other": 0.12, "large": 2.0}
 

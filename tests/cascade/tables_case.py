@@ -8,7 +8,7 @@ import numpy as np
 
 import coe
 from coe.types.tables import PredictionTable
-from tests import factories
+from tests.support import factories
 
 MEMBERS = ("small", "other", "middle", "large")
 

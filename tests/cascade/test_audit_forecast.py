@@ -7,7 +7,7 @@ from scipy.stats import beta
 
 from coe.cascade.audit_forecast import disagreement_bound
 from coe.cascade.evaluate import route
-from tests import factories
+from tests.support import factories
 
 
 def test_the_bound_weights_the_classes_by_their_prevalence():

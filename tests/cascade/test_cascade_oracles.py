@@ -24,8 +24,8 @@ from coe.cost.calls import constant
 from coe.errors import CannotCertify, InvalidInput
 from coe.types import Cascade, Tier
 from coe.types.tables import PredictionTable
-from tests import factories
 from tests.cascade.tables_case import MEMBERS, eighths
+from tests.support import factories
 
 COST = {"small": 0.1, "other": 0.13, "middle": 0.17, "large": 2.0}
 PRICES = constant(COST, "usd", "prices of a test")

@@ -26,7 +26,7 @@ from coe.errors import CannotCertify, InvalidInput, Stale
 from coe.types import Cascade, Tier
 from coe.types.seen import part_of_delta
 from coe.types.tables import PredictionTable
-from tests import factories
+from tests.support import factories
 
 EPSILON, DELTA = 0.03, 0.05
 

@@ -15,7 +15,7 @@ from coe.cascade.search import search
 from coe.types import Claim
 from coe.types.cascades import saving_in_words
 from coe.types.tables import PredictionTable
-from tests import factories
+from tests.support import factories
 
 COST = {"small": 0.0001, "middle": 0.00016, "other": 0.00012, "large": 0.002}
 

@@ -13,7 +13,7 @@ from coe.cascade.evaluate import route
 from coe.cascade.probabilities import with_top_k
 from coe.types import Cascade, Tier
 from coe.types.tables import PredictionTable
-from tests import factories
+from tests.support import factories
 
 
 def world(classes: int, *, probs: bool = True, n: int = 8000) -> PredictionTable:

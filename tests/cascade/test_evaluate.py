@@ -14,7 +14,7 @@ from coe.cascade.probabilities import with_top_k
 from coe.errors import InvalidInput
 from coe.types import ABSTAINED, MISSING_VOTE, Cascade, Tier
 from coe.types.tables import Outputs, PredictionTable
-from tests import factories
+from tests.support import factories
 
 
 def walked(cascade: Cascade, table: PredictionTable, row: int) -> tuple[int, int, int]:

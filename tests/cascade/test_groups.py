@@ -25,7 +25,7 @@ from coe.storage import files
 from coe.types import Cascade, Claim, Tier
 from coe.types.cascades import GroupLosses
 from coe.types.tables import PredictionTable
-from tests import factories
+from tests.support import factories
 
 SMALL = Cascade(tiers=(Tier(members=("small",)),))
 COSTS = {"small": 1.0, "large": 50.0}

@@ -16,7 +16,7 @@ from coe.cascade.search import search
 from coe.errors import InvalidInput
 from coe.types import ItemHashes
 from coe.types.tables import PredictionTable
-from tests import factories
+from tests.support import factories
 
 COST = {"small": 0.0001, "middle": 0.00016, "other": 0.00012, "large": 0.002}
 

@@ -6,7 +6,7 @@ import pytest
 
 import coe
 from coe.cascade.space import Space
-from tests import factories
+from tests.support import factories
 
 
 @pytest.mark.slow

@@ -16,7 +16,7 @@ from coe.cascade.path import _optimize_gates, _Stage, pooled_path
 from coe.cascade.search import search
 from coe.types import Cascade, FloatArray, Front
 from coe.types.tables import PredictionTable
-from tests import factories
+from tests.support import factories
 
 COSTS = {"small": 1.0, "other": 1.2, "middle": 3.0, "large": 30.0}
 

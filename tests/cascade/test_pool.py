@@ -15,7 +15,7 @@ from coe.cascade.rules import Scored, rule
 from coe.errors import InvalidInput
 from coe.types import ABSTAINED, MISSING_VOTE, FloatArray, Tier
 from coe.types.tables import Outputs
-from tests import factories
+from tests.support import factories
 
 
 def outputs_of(seed: int, members: int, classes: int = 6) -> Outputs:

@@ -12,7 +12,7 @@ from coe.cascade.evaluate import route
 from coe.cascade.reduced import ReducedCascades, reduced_path
 from coe.cascade.space import Space
 from coe.types import Cascade, Looks, Tier
-from tests import factories
+from tests.support import factories
 
 COSTS = {"small": 1.0, "other": 1.2, "middle": 1.5, "large": 30.0}
 TABLE = factories.table(n=8000, seed=3)

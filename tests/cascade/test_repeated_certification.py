@@ -12,7 +12,7 @@ from coe.cascade.counts import p_value
 from coe.types import Cascade, Looks, Tier
 from coe.types.seen import part_of_delta
 from coe.types.tables import PredictionTable
-from tests import factories
+from tests.support import factories
 
 DELTA = 0.05
 SIZES = (300, 340, 400, 500, 700, 1000, 1500, 2500, 5000)

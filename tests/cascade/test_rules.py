@@ -19,7 +19,7 @@ from coe.cascade.similarity import jaccard
 from coe.errors import InvalidInput
 from coe.types import ABSTAINED, MISSING_VOTE, Cascade, Tier
 from coe.types.tables import Outputs
-from tests import factories
+from tests.support import factories
 
 WHITE_BOX = ("score", "mean", "both", "margin", "entropy", "jensen_shannon")
 

@@ -15,7 +15,7 @@ from coe.cost.calls import CallCosts, constant
 from coe.errors import InvalidInput
 from coe.types import ABSTAINED, Cascade, Claim, Tier
 from coe.types.tables import PredictionTable
-from tests import factories
+from tests.support import factories
 
 COST = {"small": 0.1, "middle": 0.16, "other": 0.12, "large": 2.0}
 PRICES = constant(COST, "usd", "prices of a test")

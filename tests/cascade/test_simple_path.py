@@ -7,7 +7,7 @@ from coe.cascade.search import search
 from coe.cascade.simple_path import with_simple_path
 from coe.cascade.space import AGREEMENT_RULES, Space
 from coe.cost.calls import constant
-from tests import factories
+from tests.support import factories
 
 pytestmark = pytest.mark.slow
 

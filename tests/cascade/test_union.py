@@ -6,7 +6,7 @@ from coe.cascade.certify import certify_all
 from coe.cascade.evaluate import route
 from coe.cascade.search import SPLIT, search
 from coe.cascade.union import united_front
-from tests import factories
+from tests.support import factories
 
 pytestmark = pytest.mark.slow
 

@@ -14,8 +14,8 @@ from coe.cli.main import run
 from coe.project.classifiers.serve import simulated_page
 from coe.project.classifiers.serve.simulated_page import CHUNK_S, SimulatedTraffic
 from coe.simulator.trial import Trial
-from tests import factories
-from tests.plan_case import planned
+from tests.support import factories
+from tests.support.plan_case import planned
 
 CHUNKS, RATE_PER_S = 12, 40.0
 

@@ -18,8 +18,8 @@ from coe.deploy import service
 from coe.errors import InvalidInput
 from coe.serving.occupancy import reserved_cpus
 from coe.types import Placement, Plan, PlannedNodes, RouterPlacement, Scaling
-from tests import factories
 from tests.cluster.nodes_case import node
+from tests.support import factories
 
 
 def plan_on(counts: dict[str, int], router: str = "c7i.large") -> Plan:

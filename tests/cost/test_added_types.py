@@ -10,8 +10,8 @@ from coe.cost.gpu_rates import RATES
 from coe.cost.price_list import name_of, price_list
 from coe.cost.sources import latest
 from coe.errors import InvalidInput
-from tests import factories
-from tests.threaded_server import listening
+from tests.support import factories
+from tests.support.threaded_server import listening
 
 HEADER = "InstanceType,AcceleratorName,AcceleratorCount,vCPUs,MemoryGiB,GpuInfo,Price,SpotPrice,Region,AvailabilityZone"
 NO_SIZE = "\"{'Gpus': [{'MemoryInfo': {'SizeInMiB': 0}}]}\""

@@ -14,8 +14,8 @@ from coe.planner.call_prices import call_prices
 from coe.planner.candidates import PlanningInputs, hosted_members
 from coe.types import ApiPrice, Prices, Profiles, TokenLengths
 from coe.types.tables import PredictionTable
-from tests import factories, hosted_case
-from tests.hosted_case import pool, profiles
+from tests.support import factories, hosted_case
+from tests.support.hosted_case import pool, profiles
 
 PRICE = hosted_case.price(usd_per_call=0.001, source="hosted tests")
 

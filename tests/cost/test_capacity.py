@@ -13,7 +13,7 @@ from coe.cost.model import node_lines, total_usd, unit_costs, usd_per_busy_s, us
 from coe.errors import InvalidInput
 from coe.types import BatchTiming, PlannedNodes, Profile, RouterPlacement
 from coe.types.hardware import provenance
-from tests import factories
+from tests.support import factories
 
 LINEAR = factories.profile("m", "T4", 0.01)  # batch b takes 0.01 * (2 + b) seconds
 

@@ -9,7 +9,7 @@ from coe.cost.machines import offers
 from coe.cost.model import unit_costs, usage_line, usd_per_item
 from coe.errors import InvalidInput
 from coe.types import Prices, Profiles
-from tests import factories
+from tests.support import factories
 
 SLOW = factories.profile("m", "T4", 0.01)  # batch b takes 0.01 * (2 + b) seconds
 FAST = factories.profile("m", "A100", 0.001)

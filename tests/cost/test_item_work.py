@@ -23,8 +23,8 @@ from coe.simulator.virtual_clock import run_virtually
 from coe.types import BatchTiming, Cascade, Profiles, Scaling, Tier
 from coe.types.records import BatchRun
 from coe.types.sizes import ItemSizes, RelativeWork, SizeCurve, WorkBySize
-from tests import factories, plan_case
-from tests.core_case import Service, items, placement, running
+from tests.support import factories, plan_case
+from tests.support.core_case import Service, items, placement, running
 
 CASCADE = Cascade(tiers=(Tier(members=("small",), rule="score", threshold=0.6), Tier(members=("large",))))
 PROPORTIONAL = SizeCurve(sizes=(10, 1000), work=(0.01, 1))

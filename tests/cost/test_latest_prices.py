@@ -18,7 +18,7 @@ from coe.cost.sources.latest import HOSTED, renewed
 from coe.errors import InvalidInput
 from coe.storage import files
 from coe.types import Prices
-from tests.threaded_server import listening
+from tests.support.threaded_server import listening
 
 AWS = """// generated at 2027-01-19T13:23:24Z for us-east-1
 var InitialOnDemandPricesAWS = map[string]map[ec2types.InstanceType]float64{

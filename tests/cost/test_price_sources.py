@@ -28,7 +28,7 @@ from coe.errors import InvalidInput
 from coe.storage import files
 from coe.types import ApiPrice, Offer, Prices
 from coe.types.hardware import provenance
-from tests.published_data import DATA, needs_data, skip_without
+from tests.support.published_data import DATA, needs_data, skip_without
 
 ROOT = Path(__file__).parents[2]
 SAMPLES = ROOT / "tests/samples"

@@ -17,7 +17,7 @@ from hypothesis import strategies as st
 from coe.data.dataset import read_data
 from coe.errors import InvalidInput
 from coe.storage.files import read_any, read_predictions, write_predictions
-from tests import factories
+from tests.support import factories
 
 N = 3000
 RNG = np.random.default_rng(5)

@@ -25,7 +25,7 @@ from coe.members.base import as_inputs, blank_batch, make_runner, seen_by
 from coe.members.runners.sklearn_runner import save_estimator
 from coe.types import Member, Pool
 from coe.types.pool import Column
-from tests import factories
+from tests.support import factories
 
 ROWS = 60
 RNG = np.random.default_rng(0)

@@ -24,7 +24,7 @@ from coe.types import Access, BearerTokens, Plan, Scaling
 from coe.types.kubernetes import KubernetesSettings
 from tests.deploy.kubernetes_case import LOOPBACK, control_plane, eventually, pods_of
 from tests.deploy.manifests_case import NEW_CLUSTER, reaction
-from tests.fleet_case import ROOT, SETUP, aws_plan, gcp_plan, small_plan, snapshot
+from tests.support.fleet_case import ROOT, SETUP, aws_plan, gcp_plan, small_plan, snapshot
 
 pytestmark = pytest.mark.system
 

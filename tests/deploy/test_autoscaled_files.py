@@ -16,7 +16,7 @@ from coe.deploy.manifests.cluster_files import cluster_files
 from coe.deploy.manifests.kuberay import AUTOSCALER_MILLICPUS, DRAIN_ENV, check_ray_service
 from coe.types import Access, Scaling
 from tests.deploy.manifests_case import NEW_CLUSTER, reaction
-from tests.fleet_case import SETUP, aws_plan, gcp_plan, small_plan, snapshot
+from tests.support.fleet_case import SETUP, aws_plan, gcp_plan, small_plan, snapshot
 
 SCALING = Scaling(min_replicas={"large": 0}, node_idle_s=90)
 PLANS = {"aws": aws_plan(), "gcp": gcp_plan()}

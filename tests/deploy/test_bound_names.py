@@ -11,7 +11,7 @@ from coe.serving import cluster_reader
 from coe.serving.app import CascadeArgs
 from coe.serving.occupancy import reserved_cpus
 from coe.utils.private_api import build_app
-from tests.fleet_case import aws_plan
+from tests.support.fleet_case import aws_plan
 
 PLAN = aws_plan()
 NAMES = {"router", *(placement.deployment for placement in PLAN.placements)}

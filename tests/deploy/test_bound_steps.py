@@ -15,7 +15,7 @@ from coe.errors import Unavailable
 from coe.router.balancing import ROUTER
 from coe.serving.app import CascadeArgs
 from coe.utils.private_api import build_app
-from tests.fleet_case import aws_plan
+from tests.support.fleet_case import aws_plan
 
 PLAN = aws_plan()
 NAMES = [placement.deployment for placement in PLAN.placements]

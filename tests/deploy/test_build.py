@@ -19,8 +19,8 @@ from coe.serving.app import CascadeArgs, build
 from coe.serving.model_loading import loaded
 from coe.storage.files import to_yaml
 from coe.types import Member, Prices
-from tests import factories
-from tests.plan_case import planned
+from tests.support import factories
+from tests.support.plan_case import planned
 
 
 def test_the_config_survives_yaml_and_carries_the_whole_plan() -> None:

@@ -30,7 +30,7 @@ from coe.deploy.node_groups import FOLDER, MARK, TOKENS
 from coe.errors import InvalidInput, Stale
 from coe.methods.gates import Gate, save
 from coe.types import Access, Cascade, Plan, Tier
-from tests.fleet_case import ROOT, SETUP, aws_plan, gcp_plan, small_plan, snapshot
+from tests.support.fleet_case import ROOT, SETUP, aws_plan, gcp_plan, small_plan, snapshot
 
 ACCESS = Access(tokens=f"{FOLDER}/tokens.yaml")
 OF_THIS_MACHINE = {"Dockerfile", "requirements.txt", "coe", "wheels", HEAD_UNIT, WORKER_UNIT}

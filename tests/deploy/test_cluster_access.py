@@ -16,7 +16,7 @@ from coe.deploy.manifests.cluster_files import cluster_files
 from coe.deploy.node_groups import ClusterSetup
 from coe.types import Plan
 from tests.deploy.manifests_case import SERVE
-from tests.fleet_case import SETUP, aws_plan, gcp_plan
+from tests.support.fleet_case import SETUP, aws_plan, gcp_plan
 
 PLANS = {"aws": aws_plan(), "gcp": gcp_plan()}
 TOKEN = "~/.ray/auth_token"

@@ -50,9 +50,18 @@ from coe.deploy.node_groups import (
 from coe.errors import InvalidInput
 from coe.types import Access, Cascade, Link, Offer, Plan, RouterPlacement, Sites, Tier
 from coe.types.kubernetes import KubernetesSettings
-from tests import factories
 from tests.deploy.manifests_case import SERVE
-from tests.fleet_case import SETUP, aws_plan, gcp_plan, prices, shared_router_plan, small_plan, snapshot, torch_pool
+from tests.support import factories
+from tests.support.fleet_case import (
+    SETUP,
+    aws_plan,
+    gcp_plan,
+    prices,
+    shared_router_plan,
+    small_plan,
+    snapshot,
+    torch_pool,
+)
 
 IMAGE = ("Dockerfile", "requirements.txt", HEAD_UNIT, WORKER_UNIT)
 

@@ -22,9 +22,9 @@ from coe.members.devices.assignment import LEAST_DRIVER
 from coe.project.servers.plan import server_plan
 from coe.project.servers.serve_config import serve_file
 from coe.types import Member, Plan
-from tests import server_plan_case
-from tests.fleet_case import MEMBERS, SETUP, aws_plan, gcp_plan, small_plan, snapshot
-from tests.server_plan_case import QWEN_4B, vllm
+from tests.support import server_plan_case
+from tests.support.fleet_case import MEMBERS, SETUP, aws_plan, gcp_plan, small_plan, snapshot
+from tests.support.server_plan_case import QWEN_4B, vllm
 
 SERVE = {"http_options": {"port": 8000}, "applications": []}
 RAY_LLM = {"ray_llm": {"model_loading_config": {"model_id": "b", "model_source": "Qwen/Qwen3-4B"}}, "parameters": "4B"}

@@ -13,7 +13,7 @@ from coe.cluster.labels import ACCELERATOR_LABEL, NODE_TYPE_LABEL, node_labels
 from coe.cluster.nodes import HEAD, Matching, Node
 from coe.deploy import pending_replicas, service
 from coe.types import Scaling
-from tests.fleet_case import aws_plan
+from tests.support.fleet_case import aws_plan
 
 PLAN = aws_plan()
 ROUTER, SMALL, LARGE = (nodes.node_type for nodes in PLAN.nodes)

@@ -10,7 +10,7 @@ import pytest
 import yaml
 
 from coe.deploy.hub_token import TOKEN_THERE, HubToken, needed_token
-from tests import server_plan_case
+from tests.support import server_plan_case
 
 TOKEN = "hf_not_a_real_token"
 

@@ -19,7 +19,7 @@ from coe.deploy.manifests.kuberay import REVISION_LABEL, check_ray_service
 from coe.ledger.archiving import EVERY_S
 from coe.types import Access, LedgerLimits, Plan, Scaling
 from tests.deploy.manifests_case import ADDS_GROUPS, IN_PLACE, NEW_CLUSTER, NOTHING, reaction
-from tests.fleet_case import SETUP, aws_plan, shared_router_plan, snapshot
+from tests.support.fleet_case import SETUP, aws_plan, shared_router_plan, snapshot
 
 
 def generated_files(plan, setup=SETUP, project=None, **settings):

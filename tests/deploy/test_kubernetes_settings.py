@@ -23,8 +23,8 @@ from coe.types import Access, LedgerLimits, Member
 from coe.types.kubernetes import KubernetesSettings
 from tests.deploy.manifests_case import NEW_CLUSTER, NOTHING, reaction
 from tests.deploy.test_kustomization import templates
-from tests.fleet_case import SETUP, aws_plan, small_plan, snapshot
 from tests.members.hub_case import REVISIONS, downloaded
+from tests.support.fleet_case import SETUP, aws_plan, small_plan, snapshot
 
 PLAN = aws_plan()
 MINILM = "sentence-transformers/all-MiniLM-L6-v2"

@@ -17,7 +17,7 @@ from coe.deploy.manifests.kuberay import check_ray_service, ray_service
 from coe.deploy.manifests.kustomization import KUSTOMIZATION
 from coe.deploy.node_groups import TOKENS_THERE
 from coe.types import Access, Plan
-from tests.fleet_case import ROOT, SETUP, aws_plan, gcp_plan
+from tests.support.fleet_case import ROOT, SETUP, aws_plan, gcp_plan
 
 
 def serve(plan: Plan, **options: Any) -> dict[str, Any]:

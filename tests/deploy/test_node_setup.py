@@ -17,7 +17,7 @@ from coe.deploy.wheel import WHEEL, write_wheel
 from coe.project.file import ServiceSettings
 from coe.storage.files import to_yaml
 from coe.types import Member
-from tests.fleet_case import MEMBERS, SETUP, aws_plan, gcp_plan, small_plan, snapshot
+from tests.support.fleet_case import MEMBERS, SETUP, aws_plan, gcp_plan, small_plan, snapshot
 
 SERVE = {"http_options": {"port": 8000}, "applications": []}
 

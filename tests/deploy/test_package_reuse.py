@@ -12,7 +12,7 @@ from coe.deploy.package import MARKER, add_files
 from coe.deploy.package_reuse import content_digests, package_digests, reuse_packages
 from coe.deploy.rolling_update import replaces_replicas
 from coe.members.checks.self_check import sample_file
-from tests.fleet_case import aws_plan
+from tests.support.fleet_case import aws_plan
 
 PLAN = aws_plan()
 NAMES = [placement.deployment for placement in PLAN.placements]

@@ -5,7 +5,7 @@ import sys
 from pathlib import Path
 
 from coe.deploy import local_cluster
-from tests.skips import needs_linux
+from tests.support.skips import needs_linux
 
 
 @needs_linux("/proc")

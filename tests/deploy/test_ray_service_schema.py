@@ -14,8 +14,8 @@ from coe.deploy.build import serve_config, write_folder
 from coe.deploy.manifests.kuberay import SCHEMAS, check_ray_service, ray_service
 from coe.errors import InvalidInput
 from coe.types import Access
-from tests import kubernetes_schema
-from tests.fleet_case import ROOT, SETUP, aws_plan, gcp_plan
+from tests.support import kubernetes_schema
+from tests.support.fleet_case import ROOT, SETUP, aws_plan, gcp_plan
 
 FOLDER = ROOT / "coe/deploy/manifests"
 

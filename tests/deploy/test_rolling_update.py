@@ -33,8 +33,8 @@ from coe.project.gateway.config import gateway_config
 from coe.serving.scaling_policy import ROUTER
 from coe.types import Access, Plan, Scaling
 from coe.utils.private_api import autoscaling_config
-from tests.fleet_case import aws_plan
 from tests.project.gateway_case import project
+from tests.support.fleet_case import aws_plan
 
 pytestmark = pytest.mark.slow
 

@@ -14,7 +14,7 @@ from coe.deploy.run_command import ForegroundApplication, RunCommand, mount_for_
 from coe.errors import InvalidInput, Unavailable
 from coe.serving.app import CascadeArgs
 from coe.types import Access
-from tests.fleet_case import aws_plan
+from tests.support.fleet_case import aws_plan
 
 OURS = {"name": "shop"}
 MAX_POLLS = 500

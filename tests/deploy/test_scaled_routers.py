@@ -10,7 +10,7 @@ import yaml
 
 from coe.deploy.build import serve_config, write_folder
 from coe.types import Access, Plan, Scaling
-from tests.fleet_case import SETUP, aws_plan, gcp_plan, shared_router_plan, snapshot
+from tests.support.fleet_case import SETUP, aws_plan, gcp_plan, shared_router_plan, snapshot
 
 
 def config(plan: Plan, scaling: Scaling | None, host: str = "0.0.0.0") -> dict[str, Any]:

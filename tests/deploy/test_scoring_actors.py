@@ -9,7 +9,7 @@ from coe.cluster.labels import ACCELERATOR_LABEL, NODE_TYPE_LABEL
 from coe.cluster.nodes import NODE_ID_LABEL
 from coe.deploy import scoring_actors
 from coe.errors import Unavailable
-from tests.fleet_case import snapshot
+from tests.support.fleet_case import snapshot
 
 T4 = snapshot("g4dn.xlarge")
 

@@ -7,7 +7,7 @@ import pytest
 from coe.deploy import applications
 from coe.deploy.applications import start_serve
 from coe.deploy.build import serve_config
-from tests.fleet_case import aws_plan
+from tests.support.fleet_case import aws_plan
 
 
 @pytest.mark.parametrize("error", [None, TimeoutError("HTTP proxies not available after 60s.")])

@@ -16,8 +16,8 @@ from coe.router.audits import with_alert_threshold
 from coe.serving.app import CascadeArgs
 from coe.storage import files
 from coe.types import Audits, LedgerLimits, Tracing
-from tests import factories
-from tests.plan_case import planned
+from tests.support import factories
+from tests.support.plan_case import planned
 
 TABLE = factories.table(n=400)
 PLAN = planned(factories.cascade(rule="vote", quorum=2), table=TABLE)

@@ -11,7 +11,7 @@ from coe.deploy import local_cluster
 from coe.deploy.local_cluster import ATTEMPTS, LOGS
 from coe.errors import Unavailable
 from coe.types import Fleet, FleetNode
-from tests import factories
+from tests.support import factories
 
 JOINS = "import pathlib, sys, time; pathlib.Path(sys.argv[1], 'ray_current_cluster').write_text('here'); time.sleep(60)"
 FAILS = "import sys; sys.exit('Exception: The current node {}')"

@@ -7,7 +7,7 @@ import time
 import pytest
 
 from coe.cluster.spot_notice import READERS, wait_for_notice
-from tests.metadata_mock import metadata_mock
+from tests.support.metadata_mock import metadata_mock
 
 
 @pytest.fixture

@@ -11,7 +11,7 @@ from ray.scripts.scripts import start
 
 from coe.cluster.labels import SERVE_ENV
 from coe.deploy.manifests.systemd import head_unit, worker_unit
-from tests.fleet_case import SETUP, aws_plan
+from tests.support.fleet_case import SETUP, aws_plan
 
 PLAN = aws_plan()
 

@@ -5,8 +5,8 @@ from __future__ import annotations
 import pytest
 
 from coe.cluster.labels import NODE_TYPE_LABEL
-from tests.autoscaling_cluster import autoscaling_cluster, node_group
 from tests.serving.autoscaler_case import L4, T4, wait_for, write_project
+from tests.support.autoscaling_cluster import autoscaling_cluster, node_group
 
 pytestmark = [pytest.mark.serving, pytest.mark.long]
 

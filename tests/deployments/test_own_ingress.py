@@ -20,7 +20,7 @@ from sklearn.svm import SVC
 
 import coe
 from coe.deploy.local_cluster import free_port
-from tests.stock_cluster import BUSY_MACHINE, HTTP_OPTIONS, stock_cluster
+from tests.support.stock_cluster import BUSY_MACHINE, HTTP_OPTIONS, stock_cluster
 
 pytestmark = pytest.mark.serving
 

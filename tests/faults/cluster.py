@@ -37,7 +37,7 @@ from coe.types import (
 from coe.types.tables import PredictionTable
 from tests.faults.client import Served, Target, come_first
 from tests.faults.slow_link import NoLink, SlowLink, slow_link
-from tests.plan_case import place
+from tests.support.plan_case import place
 
 DAY = "2026-11-01"
 MEMBERS = ("one", "two", "three")

@@ -21,7 +21,7 @@ from ray.autoscaler._private.util import fillout_defaults
 
 from tests.faults.hosts import DISK, hosts
 from tests.faults.slow_link import why_not
-from tests.starter_case import write_quick_starter
+from tests.support.starter_case import write_quick_starter
 
 pytestmark = [pytest.mark.serving, pytest.mark.system, pytest.mark.network]
 

@@ -11,7 +11,7 @@ from dataclasses import dataclass, field
 from typing import Any
 
 from coe.llm.streams import as_stream
-from tests.threaded_server import listening
+from tests.support.threaded_server import listening
 
 App = Callable[[Any, Any, Any], Awaitable[None]]
 Message = Mapping[str, Any]

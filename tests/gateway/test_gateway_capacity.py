@@ -15,7 +15,7 @@ from coe.deploy.local_cluster import free_port
 from coe.gateway.capacity import Capacity
 from coe.gateway.config import read_config
 from tests.gateway.process_case import wait_until, write
-from tests.skips import needs_linux
+from tests.support.skips import needs_linux
 
 FILES, MOST = 250, 50
 STREAM = json.dumps({"model": "gpt-x", "stream": True, "messages": [{"role": "user", "content": "The sea?"}]})

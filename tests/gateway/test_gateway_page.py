@@ -10,9 +10,9 @@ import pytest
 
 from coe.gateway.routes.proof import Status
 from coe.types.billing import DAY_S
-from tests.browser import Look, Seen, browser
 from tests.gateway.gateway_case import DEAR_USD, Case, served, wait_until
 from tests.gateway.tenants_case import tenants
+from tests.support.browser import Look, Seen, browser
 
 pytestmark = pytest.mark.system
 

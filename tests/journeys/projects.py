@@ -22,7 +22,7 @@ from tests.journeys.measurements import fixed_measurements
 from tests.journeys.models import SavedModel, save_models
 from tests.journeys.rows import HELD_OUT, LABELS, UNSEEN, Rows, make_rows, write_rows
 from tests.scoring.provider import Provider
-from tests.threaded_server import listening
+from tests.support.threaded_server import listening
 
 PEAK_PER_S = 40
 BUDGET_USD = 1_000_000

@@ -14,8 +14,8 @@ from coe.errors import InvalidInput, NewerVersion
 from coe.ledger.answered_sample import SETTLING_S, AnsweredSampler
 from coe.ledger.input_sample import Reservoir, as_array, merge_reservoirs, read_sample_files
 from coe.types import LedgerLimits
-from tests import report_case
 from tests.ledger.test_input_sample import POOL, new_sampler, offer
+from tests.support import report_case
 
 PLAN = report_case.plan().model_copy(update={"pool": POOL})
 LIMITS = LedgerLimits(input_rows=100, input_hours=2.0, history_rows=1000)

@@ -16,7 +16,7 @@ import coe
 from coe.ledger import Ledger, LedgerLimits, archive, archiving
 from coe.ledger.retention import expired
 from coe.report.summarise import summarise
-from tests.ledger_case import PLAN, START_S, traffic, write
+from tests.support.ledger_case import PLAN, START_S, traffic, write
 
 
 def test_an_interrupted_copy_of_a_growing_ledger_has_each_line_once(

@@ -4,7 +4,7 @@ import pytest
 
 from coe.ledger import LedgerReader
 from coe.types.records import NodeSpan
-from tests.ledger_case import PLAN, write
+from tests.support.ledger_case import PLAN, write
 
 START_S = 1_796_083_200.0
 PLANS = {name: PLAN.model_copy(update={"name": name}) for name in ("old", "new")}

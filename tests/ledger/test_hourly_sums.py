@@ -25,8 +25,8 @@ from coe.ledger.sums_file import read_sums
 from coe.report.summarise import Report, gather, summarise, summarised
 from coe.report.sums.ledger_totals import LedgerTotals
 from coe.types.records import Answer, NodeSpan, Record
-from tests import report_case as case
-from tests.ledger_case import PLAN, START_S, traffic, write
+from tests.support import report_case as case
+from tests.support.ledger_case import PLAN, START_S, traffic, write
 
 
 def bill(folder: Path, *, by_sums: bool = False) -> Report:
@@ -86,7 +86,7 @@ def test_retention_in_the_middle_of_a_write_counts_nothing_twice(
 KILLED = """
 import os, sys
 from pathlib import Path
-from tests.ledger_case import traffic, write
+from tests.support.ledger_case import traffic, write
 renames = iter(range(int(sys.argv[2]), -1, -1))
 sys.addaudithook(lambda event, _: event == "os.rename" and not next(renames) and os.kill(os.getpid(), 9))
 write(Path(sys.argv[1]), traffic(20))

@@ -16,7 +16,7 @@ from coe.errors import InvalidInput
 from coe.ledger import input_sample
 from coe.ledger.input_sample import InputSampler, Reservoir, as_array, merge_reservoirs, read_sample_files
 from coe.types import LedgerLimits
-from tests import report_case
+from tests.support import report_case
 
 POOL = report_case.plan().pool.model_copy(update={"input_shape": (1,), "input_dtype": "float32"})
 LIMITS = LedgerLimits(input_rows=400, input_hours=2.0)

@@ -8,7 +8,7 @@ from typing import Any
 import numpy as np
 import pytest
 
-from tests.tiers import require_marker
+from tests.support.tiers import require_marker
 
 FILES = ("*.json", "*.txt", "*.safetensors")
 REVISIONS = {

@@ -7,7 +7,7 @@ import pytest
 from coe.cost.accelerators import is_called
 from coe.cost.own_machines import GpuGroup
 from coe.members.devices import local_hardware
-from tests.nvidia_smi import install_gpus
+from tests.support.nvidia_smi import install_gpus
 
 # The names are those in the README of NVIDIA's open-gpu-kernel-modules, and of older Tesla GPUs.
 NAMES = [

@@ -21,7 +21,7 @@ from coe.report.views.front_plot import front_plot
 from coe.types import ABSTAINED, MISSING_VOTE, Cascade, Tier
 from coe.types.tables import PredictionTable
 from tests.members.recorded_case import texts
-from tests.published_data import DATA, skip_without
+from tests.support.published_data import DATA, skip_without
 
 TEXTS, TOPK, APIS = (f"benchmarks.recorded.{kind}:read" for kind in ("texts", "topk", "apis"))
 

@@ -27,7 +27,7 @@ from coe.types import Placement, Pool
 from coe.types.plan_parts import SharedModel
 from tests.members.hub_case import REVISIONS, close, own_cache  # noqa: F401
 from tests.members.tiny_models import NAMES, TEXTS, alone, loaded, saved
-from tests.tiers import require_marker
+from tests.support.tiers import require_marker
 
 pytestmark = [pytest.mark.slow, pytest.mark.xdist_group("hub")]
 

@@ -19,7 +19,7 @@ from coe.methods import freeze_inference as package
 from coe.methods.freeze_inference import Frozen, freeze, load, measure, save, split
 from coe.methods.freeze_inference.freezing import _observed
 from coe.types import Member, Pool
-from tests.freeze_case import BLOCKS, CHANNELS, frozen, items, model, residual_conv
+from tests.support.freeze_case import BLOCKS, CHANNELS, frozen, items, model, residual_conv
 
 pytestmark = pytest.mark.slow
 
@@ -122,7 +122,7 @@ def test_a_member_of_a_pool_by_its_weights_alone(tmp_path: Path) -> None:
         model="coe.methods.freeze_inference:load_frozen",
         weights="frozen.safetensors",
         options={
-            "base": "tests.freeze_case:residual_conv",
+            "base": "tests.support.freeze_case:residual_conv",
             "base_options": {"channels": CHANNELS, "blocks": BLOCKS},
         },
     )

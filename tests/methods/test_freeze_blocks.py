@@ -8,7 +8,7 @@ from torch import nn
 
 from coe.errors import InvalidInput
 from coe.methods.freeze_inference.blocks import check_same_function, run, split
-from tests.freeze_case import residual_conv
+from tests.support.freeze_case import residual_conv
 
 pytestmark = pytest.mark.slow
 

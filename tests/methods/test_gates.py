@@ -14,8 +14,8 @@ from coe.methods.gates import HARD
 from coe.methods.stages import ScoredGates, Stages, TradeOff, cascade_of, cheapest_within, deployed, stages_of
 from coe.types import MISSING_VOTE
 from coe.types.tables import Outputs
-from tests import factories
 from tests.methods.gates_case import COSTS, THREE, TWO, shape
+from tests.support import factories
 
 torch = pytest.importorskip("torch")
 torch.set_num_threads(1)  # such small steps only lose by sharing

@@ -9,7 +9,7 @@ import pytest
 
 from coe.cascade.evaluate import evaluate
 from coe.methods.stages import cascade_of, cheapest_within, deployed, stages_of
-from tests.published_data import DATA, needs_data
+from tests.support.published_data import DATA, needs_data
 
 pytest.importorskip("torch")
 

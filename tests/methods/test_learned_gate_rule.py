@@ -22,7 +22,7 @@ from coe.methods.gates import Gate, form, load, read, save, sigmoid
 from coe.storage import files
 from coe.types import MISSING_VOTE, Cascade, Tier
 from coe.types.tables import Outputs
-from tests import factories
+from tests.support import factories
 
 pytest.importorskip("safetensors")
 

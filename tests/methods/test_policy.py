@@ -11,8 +11,8 @@ from coe.errors import InvalidInput
 from coe.methods.gates import HARD
 from coe.methods.stages import Stages, deployed, stages_of
 from coe.types.tables import Outputs
-from tests import factories
 from tests.methods.gates_case import COSTS, THREE, TWO
+from tests.support import factories
 
 torch = pytest.importorskip("torch")
 torch.set_num_threads(1)  # such small steps only lose by sharing

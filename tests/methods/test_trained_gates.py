@@ -20,7 +20,7 @@ from coe.methods.gate_training import TrainingSettings
 from coe.methods.idk_cascades import neural_gates
 from coe.methods.learned_selection import policy
 from coe.methods.stages import StagedGates, cascade_of, stages_of
-from tests import factories
+from tests.support import factories
 
 pytestmark = pytest.mark.slow
 

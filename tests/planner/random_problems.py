@@ -9,7 +9,7 @@ import numpy as np
 from coe.cost.capacity import replica_shares
 from coe.planner.problem import PlacementProblem, build_problem
 from coe.types import BatchTiming, Cascade, CascadeStats, Offer, Prices, Profile, Profiles, Tier
-from tests import factories
+from tests.support import factories
 
 
 def random_problem(seed: int) -> PlacementProblem:

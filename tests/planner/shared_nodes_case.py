@@ -3,7 +3,7 @@
 from __future__ import annotations
 
 from coe.types import BatchTiming, Cascade, Prices, Profiles, Tier
-from tests import factories, plan_case
+from tests.support import factories, plan_case
 
 SINGLE_MODEL = Cascade(tiers=(Tier(members=("large",)),))
 

@@ -14,7 +14,7 @@ from coe.planner.routers import router_choices
 from coe.simulator.compiled_run import run_compiled
 from coe.types import Cascade, Offer, Plan, Prices, Profiles, Tier
 from coe.types.workloads import Payload
-from tests import factories, plan_case
+from tests.support import factories, plan_case
 
 MEGABYTE = Payload(request_bytes=10**6, item_bytes=10**6)
 PROFILES = Profiles(profiles=(factories.profile("large", "T4", 1e-4),))

@@ -17,7 +17,7 @@ from coe.planner.conflicts import explain_infeasibility
 from coe.planner.pins import Pin
 from coe.planner.problem import PlacementProblem, build_problem
 from coe.types import Offer, Prices, Profiles
-from tests import factories
+from tests.support import factories
 
 CONSTRAINT_BY_PHRASE = {"latency promise": "latency", "quotas": "quota", "replicas": "replicas", "load that": "rate"}
 

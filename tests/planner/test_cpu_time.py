@@ -11,7 +11,7 @@ from coe.simulator.arrivals import poisson, stream
 from coe.simulator.trial import Trial
 from coe.types import Audits, Prices, Profiles
 from coe.types.records import BatchRun
-from tests import factories, plan_case
+from tests.support import factories, plan_case
 
 CPUS = Prices(
     offers=(

@@ -16,8 +16,8 @@ from coe.planner.fitted_shares import with_fitted_shares
 from coe.planner.packing import pack_nodes
 from coe.project.classifiers.keys.placement_key import plan_as_yaml
 from coe.router.scaling import nodes_for_replicas
-from tests import factories
-from tests.ensemble_case import ensemble, plan_ensemble
+from tests.support import factories
+from tests.support.ensemble_case import ensemble, plan_ensemble
 
 pytestmark = pytest.mark.slow
 

@@ -14,8 +14,8 @@ from coe.members.devices.assignment import GIB, Device
 from coe.planner.packing import pack_nodes
 from coe.project.classifiers.keys.placement_key import plan_as_yaml
 from coe.types import Cascade, Prices, Profiles, Tier
-from tests import factories
-from tests.plan_case import planned
+from tests.support import factories
+from tests.support.plan_case import planned
 
 pytestmark = pytest.mark.slow
 

@@ -25,7 +25,7 @@ from coe.types import (
     TokenLengths,
     TokenRate,
 )
-from tests import factories, hosted_case, plan_case
+from tests.support import factories, hosted_case, plan_case
 
 TABLE = factories.table(n=2000)
 SINGLE_MODEL = Cascade(tiers=(Tier(members=("large",)),))

@@ -16,8 +16,8 @@ from coe.project.classifiers.keys.placement_key import parse_placement
 from coe.project.entries import Place
 from coe.router.scaling import nodes_for_replicas
 from coe.types import Plan, Prices, Profiles, Scaling
-from tests.fleet_case import aws_plan, snapshot
 from tests.planner.test_whole_nodes import CASCADE, LARGE, SMALL, cpu, make_plan, nodes, timed
+from tests.support.fleet_case import aws_plan, snapshot
 
 GIB = 2**30
 

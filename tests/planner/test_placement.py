@@ -19,8 +19,8 @@ from coe.report.money import monthly
 from coe.scheduler.request import single_model_cascade
 from coe.types import BatchTiming, Cascade, Plan, Prices, Profile, Profiles, Tier
 from coe.types.cascades import ReferenceComparison
-from tests import factories
-from tests.plan_case import place
+from tests.support import factories
+from tests.support.plan_case import place
 
 
 def make_problem(**workload: float) -> PlacementProblem:

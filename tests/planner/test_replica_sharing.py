@@ -37,8 +37,17 @@ from coe.types import Cascade, Plan, Prices, Profiles, Scaling, Tier
 from coe.types.loads import LoadCurve
 from coe.types.records import Answer
 from coe.types.scenarios import Failures, Scenario, Shortage, Slowdown
-from tests import factories
-from tests.shared_replica_case import CASCADE, ENSEMBLE, PREPROCESSING, PRICES, PROFILES, TABLE, gpu_profile, plan_of
+from tests.support import factories
+from tests.support.shared_replica_case import (
+    CASCADE,
+    ENSEMBLE,
+    PREPROCESSING,
+    PRICES,
+    PROFILES,
+    TABLE,
+    gpu_profile,
+    plan_of,
+)
 
 SAMPLE = TABLE.split("certification")
 STAGED = Cascade(tiers=(Tier(members=ENSEMBLE, quorum=2, dispatch="staged"), CASCADE.tiers[1]))

@@ -16,7 +16,7 @@ from coe.scheduler.diff import reasons_to_redeploy
 from coe.simulator.compiled_run import run_compiled
 from coe.types import Cascade, Plan, Prices, Profiles, Tier
 from coe.types.load_limits import load_limits
-from tests import factories, plan_case
+from tests.support import factories, plan_case
 
 TABLE = factories.table(n=2000)
 UNLIMITED = Prices(offers=tuple(o.model_copy(update={"quota": None}) for o in factories.prices().offers))

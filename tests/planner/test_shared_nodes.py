@@ -20,9 +20,9 @@ from coe.scheduler.month_search import cheapest_plan
 from coe.scheduler.schedule import peak_plan
 from coe.scheduler.what_if import apply_changes
 from coe.types import Prices, Scaling
-from tests import factories
-from tests.plan_case import request_for
 from tests.planner.shared_nodes_case import SINGLE_MODEL, cpu, make_plan, make_profiles
+from tests.support import factories
+from tests.support.plan_case import request_for
 
 GPU = factories.offer("gpu", "T4", 0.5, quota=None)
 

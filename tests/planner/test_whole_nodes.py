@@ -14,7 +14,7 @@ from coe.simulator.arrivals import poisson, stream
 from coe.simulator.router_run import run_routers
 from coe.types import BatchTiming, Cascade, Prices, Profiles, Scaling, Scenario, Tier
 from coe.types.records import BatchRun
-from tests import factories, plan_case
+from tests.support import factories, plan_case
 
 TABLE = factories.table(n=400)
 SMALL = TABLE.members[0]

@@ -14,8 +14,8 @@ from coe.members.base import RUNNERS, BatchReply
 from coe.profiling.hosted import BATCH_SIZES, profile_hosted
 from coe.profiling.quote import BYTES_PER_TOKEN, quotes, refuse_unlisted
 from coe.types import Member, Pool, Prices, Profile
-from tests import factories, hosted_case
-from tests.hosted_case import price
+from tests.support import factories, hosted_case
+from tests.support.hosted_case import price
 
 TEXTS = np.array([["x" * 30], ["y" * 60]])
 PROMPT_TOKENS, COMPLETION_TOKENS = 10, 5

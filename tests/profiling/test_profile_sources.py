@@ -19,8 +19,8 @@ from coe.profiling.importers import import_profiles
 from coe.profiling.importers.options import ProfileOptions
 from coe.storage import files
 from coe.types import BatchTiming, Profile, Profiles
-from tests import factories
-from tests.published_data import DATA, needs_data
+from tests.support import factories
+from tests.support.published_data import DATA, needs_data
 
 SAMPLES = Path(__file__).parents[1] / "samples"
 

@@ -14,7 +14,7 @@ from coe.cost.accelerators import accelerator
 from coe.cost.capacity import service_s
 from coe.errors import InvalidInput
 from coe.profiling.roofline import MeasuredBatch, Peak, WorkPerItem, estimate, fit, peak_of
-from tests.published_data import DATA, needs_data
+from tests.support.published_data import DATA, needs_data
 
 PEAKS = (Peak("slow", 50e12, 300e9), Peak("fast", 300e12, 1500e9), Peak("lean", 100e12, 1500e9))
 

@@ -23,7 +23,7 @@ from coe.profiling.estimate import core_times, profiles_on
 from coe.profiling.stopwatch import CallTime, time_call
 from coe.profiling.timing_sample import lengths, representative, sample_fingerprint, timing_sample
 from coe.types import Member, Pool
-from tests.skips import needs_linux
+from tests.support.skips import needs_linux
 
 RNG = np.random.default_rng(0)
 TEXTS = np.array([[f"{n} " + "x" * int(length)] for n, length in enumerate(np.sort(RNG.lognormal(4, 1, 2000)))])

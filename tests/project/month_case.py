@@ -15,8 +15,8 @@ from coe.project.statement import statement
 from coe.types import Plan
 from coe.types.billing import Statement
 from coe.types.records import Answer, BatchRun, NodeSpan
-from tests.ledger_case import PLAN
 from tests.project.statement_case import MACHINES, Rows, as_csv
+from tests.support.ledger_case import PLAN
 
 NOVEMBER_S = datetime(2026, 11, 1, tzinfo=UTC).timestamp()
 HOURS = 720

@@ -17,7 +17,7 @@ from pyarrow import parquet
 
 import coe
 from tests.gateway.gateway_case import served
-from tests.ledger_case import PLAN, START_S, traffic, write
+from tests.support.ledger_case import PLAN, START_S, traffic, write
 
 Rows = list[dict[str, Any]]
 MACHINES = {"aws": ("g4dn.xlarge", "p4d.24xlarge", "c7i.large"), "gcp": ("g2-standard-4", "a2-highgpu-1g", "e2-medium")}

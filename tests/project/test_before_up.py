@@ -28,10 +28,10 @@ from coe.project.servers.deployment import missing_machines
 from coe.storage import files
 from coe.storage.files import to_yaml, write_text
 from coe.utils.release import release_id
-from tests.fleet_case import aws_plan
 from tests.project.gateway_case import project
 from tests.project.stand_in_cluster import use_head_folder
-from tests.starter_case import write_quick_starter
+from tests.support.fleet_case import aws_plan
+from tests.support.starter_case import write_quick_starter
 
 
 @pytest.fixture(autouse=True)

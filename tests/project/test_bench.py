@@ -19,8 +19,8 @@ from coe.errors import Unavailable
 from coe.project.classifiers.serve.bench import _summary
 from coe.project.classifiers.serve.load_test import drive
 from coe.web.load import open_loop, request_bytes
-from tests import factories
 from tests.project.stub_service import Handler, stub
+from tests.support import factories
 
 ROWS = 50
 DATA = DataSet(

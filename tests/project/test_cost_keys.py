@@ -9,7 +9,7 @@ from coe.project.classifiers.keys.unused_keys import unused_key_notes
 from coe.project.file import read_project
 from coe.project.offers import offer_warnings, offers_of
 from coe.scheduler.schedule import schedule
-from tests.invoice_case import request_on
+from tests.support.invoice_case import request_on
 
 NBSP = "\u00a0"
 SPOT = "{p99: 300 ms, load: 5/s, spot: 100%}"

@@ -9,7 +9,7 @@ import pytest
 import coe
 from coe.project.cache import ProjectCache
 from coe.project.classifiers.stages.error_budget import SAMPLES_FILE, ErrorBudget
-from tests import factories
+from tests.support import factories
 
 
 def attempt(folder: Path, name: str, rows, input_format: str = "a,b", groups=None) -> str:

@@ -23,7 +23,7 @@ from coe.project.on_cluster import remote_ledger
 from coe.types import MISSING_VOTE
 from coe.types.records import Answer
 from tests.gateway.gateway_case import served, wait_until
-from tests.ledger_case import PLAN, START_S, traffic
+from tests.support.ledger_case import PLAN, START_S, traffic
 
 NO_SPACE = "could not be written: No space left on device"
 RECORDS = [record for record in traffic(1) if not isinstance(record, Answer) or record.answer != MISSING_VOTE]

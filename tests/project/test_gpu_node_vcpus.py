@@ -8,7 +8,7 @@ import coe
 from coe.errors import InvalidInput
 from coe.project.classifiers.keys.placement_key import plan_as_yaml
 from coe.router.scaling import replica_bounds
-from tests.starter_case import write_quick_starter
+from tests.support.starter_case import write_quick_starter
 
 pytestmark = pytest.mark.slow
 

@@ -16,7 +16,7 @@ from coe.cost import machines
 from coe.cost.catalog import bundled_catalog
 from coe.members.devices import local_hardware
 from coe.project.classifiers.regions import split_by_region
-from tests.gpu_project import write_gpu_project
+from tests.support.gpu_project import write_gpu_project
 
 pytestmark = pytest.mark.slow
 

@@ -14,7 +14,7 @@ from coe.members.predict import predict
 from coe.project.classifiers.stages import predictions
 from coe.storage import files
 from coe.types import Member, Pool
-from tests.starter_case import write_quick_starter
+from tests.support.starter_case import write_quick_starter
 
 MODELS = """
 from pathlib import Path

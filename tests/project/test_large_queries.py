@@ -16,7 +16,7 @@ from coe.project.classifiers.check.bottlenecks import bottleneck_notes
 from coe.project.classifiers.stages.payloads import payload_of
 from coe.types import BatchTiming, Cascade, Prices, Profiles, Tier
 from coe.types.workloads import Payload
-from tests import factories, plan_case
+from tests.support import factories, plan_case
 
 MODEL = "def large(images):\n    return ['a'] * len(images)\n"
 

@@ -11,9 +11,9 @@ from coe.ledger import write_ledger
 from coe.project.classifiers.bills import ESTIMATED, ESTIMATED_PRICE, past_bills
 from coe.project.on_cluster import LEDGER, remember
 from coe.report.views.text import render_text
-from tests import factories
-from tests import report_case as case
 from tests.report.records_case import record_hour, shared_plan
+from tests.support import factories
+from tests.support import report_case as case
 
 GPU_NOTE = (
     "Replicas on this machine's 2 x T4: "

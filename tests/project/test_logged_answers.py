@@ -13,7 +13,7 @@ import coe
 from coe.deploy.local_cluster import free_port
 from coe.members.checks.logged_answers import MAX_ROWS
 from coe.types.base import ABSTAINED
-from tests.stock_cluster import BUSY_MACHINE
+from tests.support.stock_cluster import BUSY_MACHINE
 
 MODELS = """
 from pathlib import Path

@@ -15,7 +15,7 @@ from coe.project.classifiers.keys.clients import client_settings
 from coe.project.classifiers.serve.serve_config import project_serve_config
 from coe.serving.app import CascadeArgs
 from coe.types.clients import ClientSettings
-from tests.text_case import MAX_TOKENS, save_bert, sentences
+from tests.support.text_case import MAX_TOKENS, save_bert, sentences
 
 pytestmark = pytest.mark.slow
 

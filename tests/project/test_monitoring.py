@@ -25,7 +25,7 @@ from coe.types.records import Answer, BatchRun, NodeSpan
 from tests.journeys.commands import run as run_command
 from tests.journeys.matrix import Journey
 from tests.journeys.projects import PEAK_PER_S, generated_project, model_store
-from tests.ledger_case import write
+from tests.support.ledger_case import write
 
 pytestmark = pytest.mark.slow
 

@@ -10,8 +10,8 @@ from coe.cascade.thresholds import cost_with_more_rows, threshold_front
 from coe.cost.calls import constant
 from coe.project.classifiers.check import more_rows
 from coe.students.learning_curve import LearningCurve, escalated_share
-from tests import factories
-from tests.fleet_case import aws_plan
+from tests.support import factories
+from tests.support.fleet_case import aws_plan
 
 STAGES = SimpleNamespace(
     cascades=SimpleNamespace(front=lambda: SimpleNamespace(path=["a cascade"], reference="large")),

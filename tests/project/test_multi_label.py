@@ -25,7 +25,7 @@ from coe.errors import InvalidInput
 from coe.members.base import make_runner
 from coe.members.label_scores import SetCodec
 from coe.project.proposal import proposal
-from tests.text_case import LABELS, save_bert, sentences
+from tests.support.text_case import LABELS, save_bert, sentences
 
 pytestmark = pytest.mark.slow
 

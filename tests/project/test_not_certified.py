@@ -11,7 +11,7 @@ from coe.cost.calls import constant
 from coe.project.classifiers.stages.not_certified import explain_failure
 from coe.types import Tier
 from coe.utils.bisection import bisect
-from tests import factories
+from tests.support import factories
 
 
 @pytest.mark.slow

@@ -22,8 +22,8 @@ from coe.project.classifiers.stages.stored_results import stored_notes
 from coe.project.opening import kind_of
 from coe.types import Profiles, Scaling
 from coe.types.notes import SEVERITIES, Note, NoteCode, with_code
-from tests import factories
-from tests.fleet_case import aws_plan
+from tests.support import factories
+from tests.support.fleet_case import aws_plan
 
 ROOT = Path(__file__).parents[2]
 TIP = Note("float16", "Use float16.", saved_usd=12.5)

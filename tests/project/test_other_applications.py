@@ -25,9 +25,9 @@ from coe.project.shared_serve import join_serve
 from coe.project.shutdown import down
 from coe.storage import files
 from coe.types import Plan
-from tests.fleet_case import aws_plan
 from tests.project.gateway_case import project as gateway
-from tests.starter_case import write_quick_starter
+from tests.support.fleet_case import aws_plan
+from tests.support.starter_case import write_quick_starter
 
 Details = dict[str, Any]
 CLUSTER = "10.0.0.1:6379"

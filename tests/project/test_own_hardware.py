@@ -17,7 +17,7 @@ from coe.errors import InvalidInput
 from coe.members.code import fingerprint
 from coe.project.classifiers.stages import timings
 from coe.types import BatchTiming, Profile, Profiles
-from tests.nvidia_smi import install_gpus
+from tests.support.nvidia_smi import install_gpus
 
 GUIDE = Path(__file__).parents[2] / "docs" / "on-premises.md"
 T4, L4, RTX_4070 = ("Tesla T4", 15360), ("NVIDIA L4", 23034), ("NVIDIA GeForce RTX 4070", 12282)

@@ -13,7 +13,7 @@ from coe.project.offers import offers_of
 from coe.report.money import monthly
 from coe.types import Prices
 from tests.project.month_case import cloud_plan, november, serve, usd
-from tests.starter_case import write_quick_starter
+from tests.support.starter_case import write_quick_starter
 
 FRANKFURT = "eu-central-1"
 CATALOG = """\

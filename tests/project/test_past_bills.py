@@ -25,7 +25,7 @@ from coe.report.types import Report
 from coe.report.views.text import render_history
 from coe.types import Plan
 from coe.types.records import Answer, NodeSpan
-from tests import report_case as case
+from tests.support import report_case as case
 
 
 def answered(project: coe.Project, plan: Plan, name: str) -> None:

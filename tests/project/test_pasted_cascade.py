@@ -4,7 +4,7 @@ import pytest
 
 import coe
 from tests.journeys.commands import run
-from tests.starter_case import write_quick_starter
+from tests.support.starter_case import write_quick_starter
 
 pytestmark = pytest.mark.slow
 

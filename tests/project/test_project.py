@@ -17,7 +17,7 @@ from coe.router.audits import with_alert_threshold
 from coe.storage import files
 from coe.types import BearerToken, BearerTokens, Profiles
 from tests.project.caching_case import steps_of
-from tests.starter_case import write_quick_starter
+from tests.support.starter_case import write_quick_starter
 
 
 @pytest.fixture

@@ -9,8 +9,8 @@ from coe.cli.main import run
 from coe.gateway.routes.config import route_from
 from coe.gateway.routes.state import RouteState
 from coe.project.gateway.config import STATE
-from tests import server_plan_case
 from tests.project.gateway_case import GATEWAY
+from tests.support import server_plan_case
 
 
 @pytest.fixture

@@ -8,7 +8,6 @@ import pytest
 from coe.report.views.focus import focus_csv
 from coe.report.views.statement import render_statement
 from coe.types.billing import Charge, NodeHours
-from tests.ledger_case import autoscaled_plan
 from tests.project.month_case import (
     CPU,
     FLEET_USD_PER_HOUR,
@@ -27,6 +26,7 @@ from tests.project.month_case import (
     write_export,
 )
 from tests.project.statement_case import as_csv
+from tests.support.ledger_case import autoscaled_plan
 
 DAY = range(24)
 

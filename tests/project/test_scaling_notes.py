@@ -2,8 +2,8 @@
 
 from coe.project.classifiers.check.scaling_notes import ceiling_line, ceiling_notes, cold_start_notes
 from coe.types import Profiles, Scaling
-from tests import factories
-from tests.fleet_case import aws_plan, shared_router_plan, snapshot
+from tests.support import factories
+from tests.support.fleet_case import aws_plan, shared_router_plan, snapshot
 
 PROFILES = Profiles(profiles=(factories.profile("large", "A10G", 0.01).model_copy(update={"load_s": 50.0}),))
 ZERO = Scaling(min_replicas={"large": 0})

@@ -15,8 +15,8 @@ from coe.members.devices.assignment import CPU
 from coe.project.classifiers.serve.serve_config import write_cluster_files
 from coe.serving.model_loading import check_outputs, loaded
 from coe.serving.self_check_alerts import SelfCheckAlerts
-from tests.fleet_case import aws_plan
-from tests.starter_case import write_quick_starter
+from tests.support.fleet_case import aws_plan
+from tests.support.starter_case import write_quick_starter
 
 LARGE = """
 

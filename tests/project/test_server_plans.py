@@ -20,8 +20,8 @@ from coe.project.traffic import Traffic
 from coe.servers.planning import timing
 from tests.gateway import gateway_case
 from tests.gateway.provider_case import running
-from tests.server_plan_case import project, vllm
 from tests.servers.server_case import ONE_AT_A_TIME, VLLM
+from tests.support.server_plan_case import project, vllm
 
 pytestmark = pytest.mark.slow
 Capture = pytest.CaptureFixture[str]

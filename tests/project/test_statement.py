@@ -33,8 +33,8 @@ from coe.report.views.text import render_text
 from coe.types.billing import Charge, Statement
 from coe.types.records import Answer, NodeSpan
 from tests.gateway.gateway_case import ledger
-from tests.ledger_case import PLAN, START_S, write
 from tests.project.statement_case import Rows, as_csv, at, aws_export, aws_rows, gateway_project, project
+from tests.support.ledger_case import PLAN, START_S, write
 
 
 def usd(found: Statement, **like: object) -> float:

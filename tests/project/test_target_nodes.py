@@ -14,8 +14,8 @@ from coe.errors import Unavailable
 from coe.project.classifiers.deployable import deployable
 from coe.project.classifiers.serve import target_nodes, this_machine
 from tests.cluster.nodes_case import node
-from tests.gpu_project import write_gpu_project
-from tests.nvidia_smi import install_gpus
+from tests.support.gpu_project import write_gpu_project
+from tests.support.nvidia_smi import install_gpus
 
 pytestmark = pytest.mark.slow
 

@@ -12,7 +12,7 @@ import yaml
 import coe
 from coe.members.base import make_runner
 from coe.project.proposal import proposal
-from tests.text_case import save_bert, sentences
+from tests.support.text_case import save_bert, sentences
 
 pytestmark = pytest.mark.slow
 

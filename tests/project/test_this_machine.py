@@ -8,7 +8,7 @@ from coe.cost.own_machines import GpuGroup
 from coe.project.classifiers.check.plan_text import plan_summary
 from coe.project.classifiers.serve.local_plan import on_this_machine
 from coe.types import ApiPrice
-from tests.fleet_case import aws_plan, gcp_plan
+from tests.support.fleet_case import aws_plan, gcp_plan
 
 
 def test_rent_is_that_of_the_planned_machines_and_fees_are_left_to_the_calls() -> None:

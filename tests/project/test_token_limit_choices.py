@@ -28,7 +28,7 @@ from coe.serving.active_plan import ActivePlan
 from coe.serving.http.text_counts import LONG_TEXTS
 from coe.serving.surroundings import ModelAccess
 from coe.types import Member, Pool
-from tests.text_case import save_bert, sentences
+from tests.support.text_case import save_bert, sentences
 
 pytestmark = pytest.mark.slow
 

@@ -12,7 +12,7 @@ from coe.report.money import dollars
 from coe.report.views.plan_plot import plan_plot
 from coe.router.scaling import target_utilization
 from coe.scheduler.diff import diff
-from tests.starter_case import write_quick_starter
+from tests.support.starter_case import write_quick_starter
 
 pytestmark = pytest.mark.slow
 

@@ -15,8 +15,8 @@ from coe.ledger import read_ledger
 from coe.methods.gates import load
 from coe.types import Costs, Prices
 from coe.types.records import Answer, Audit
-from tests import factories, hosted_case
 from tests.project.stub_service import stub
+from tests.support import factories, hosted_case
 
 PLAN = (
     "plan cascade.calibrated.yaml --pool pool.yaml --predictions predictions.npz --profiles profiles.yaml "

@@ -13,7 +13,7 @@ from pydantic import BaseModel
 import coe
 from coe.project.classifiers.check.result import Check
 from coe.simulator.figures import Simulated
-from tests.fleet_case import aws_plan
+from tests.support.fleet_case import aws_plan
 
 
 def models_in(value):

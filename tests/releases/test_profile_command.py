@@ -9,7 +9,7 @@ import pytest
 import coe
 from coe.members.base import RUNNERS, BatchReply
 from coe.types import Member, Pool, Prices
-from tests import hosted_case
+from tests.support import hosted_case
 
 PROFILE = "profile hosted.yaml --prices prices.yaml --data texts.npz --requests 124 -o new.yaml"
 

@@ -11,8 +11,8 @@ from coe.report.sums.running_totals import RunningTotals
 from coe.serving.recorder import Recorder
 from coe.types import MISSING_VOTE, Plan, PlannedNodes, PredictedCost, RouterPlacement
 from coe.types.records import Answer, BatchRun, NodeSpan, Record
-from tests import factories
-from tests import report_case as case
+from tests.support import factories
+from tests.support import report_case as case
 
 
 def end_s(record: Record) -> float:

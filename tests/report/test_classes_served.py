@@ -7,7 +7,7 @@ from coe.report.types import Report
 from coe.report.views.sections import sections
 from coe.report.views.text import in_text
 from coe.types.records import Audit, Auditing
-from tests import report_case as case
+from tests.support import report_case as case
 
 
 def found(report: Report) -> dict[str, tuple[int, int, int | None]]:

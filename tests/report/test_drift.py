@@ -15,7 +15,7 @@ from coe.report.sums.drift import DriftAlert
 from coe.types.cascades import GroupLosses
 from coe.types.records import Auditing
 from coe.types.sums import AuditWeights
-from tests import report_case
+from tests.support import report_case
 
 CASCADE = report_case.plan().cascade
 SETTINGS = Auditing(0.0, 0.1, 1.0, 0.05, 0.05)

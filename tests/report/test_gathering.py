@@ -16,8 +16,8 @@ from coe.report.summarise import gather, summarise
 from coe.report.sums import queries
 from coe.report.sums.audits import AuditTimes, audited
 from coe.types.records import Answer, Audit, Auditing, BatchRun, NodeSpan, Record
-from tests import report_case as case
-from tests import whole_ledger as oracle
+from tests.support import report_case as case
+from tests.support import whole_ledger as oracle
 
 PLAN = case.plan()
 seconds = st.floats(-15, 25)

@@ -12,7 +12,7 @@ from coe.report.money import monthly
 from coe.report.pricing.baseline import downsized_month
 from coe.scheduler.sensitivity import LOAD_FACTORS
 from coe.types import LoadPoint, Plan
-from tests import report_case as case
+from tests.support import report_case as case
 
 PLANNED_USD, ALONE_USD = 4.68 * HOURS_PER_MONTH, 7.56 * HOURS_PER_MONTH
 """A month of the cascade and of `large` alone, for one query a second."""

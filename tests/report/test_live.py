@@ -18,8 +18,8 @@ from coe.report.sums.quantile_sketch import ACCURACY, QuantileSketch
 from coe.report.sums.running_totals import HOUR_S, MINUTE_S, RunningTotals
 from coe.types import MISSING_VOTE, RouterPlacement
 from coe.types.records import Answer, BatchRun, NodeSpan, Record
-from tests import report_case as case
 from tests.report.records_case import counted, drawn
+from tests.support import report_case as case
 
 
 def test_the_report_so_far_is_the_report_of_the_same_records() -> None:

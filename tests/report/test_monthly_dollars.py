@@ -6,8 +6,8 @@ import pytest
 
 from coe.cost.model import HOURS_PER_MONTH
 from coe.report.money import Monthly, monthly, usd_per_hour_at
-from tests import hosted_case
-from tests.plan_case import planned
+from tests.support import hosted_case
+from tests.support.plan_case import planned
 
 
 def month(usd: float, **more: object) -> Monthly:

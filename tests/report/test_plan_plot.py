@@ -9,8 +9,8 @@ import pytest
 from coe.planner.packing import pack_nodes
 from coe.report import formatting
 from coe.report.views.plan_plot import plan_plot
-from tests.plan_case import planned
 from tests.report.records_case import CPU, GPU, shared_plan
+from tests.support.plan_case import planned
 
 PLAN = planned(rate_per_s=300.0)
 

@@ -7,7 +7,7 @@ from coe.report.summarise import summarise
 from coe.report.views.sections import sections
 from coe.report.views.text import in_text
 from coe.types.hardware import provenance
-from tests import report_case as case
+from tests.support import report_case as case
 
 
 def plan_at_own_prices(day):

@@ -23,7 +23,7 @@ from coe.report.views.sections import sections
 from coe.report.views.summary_text import cost_table
 from coe.report.views.text import in_text, render_brief, render_text
 from coe.types import Cascade, CascadeStats, Front, FrontPoint, ItemHashes, Tier
-from tests import report_case as case
+from tests.support import report_case as case
 
 Golden = Callable[[str, str], None]
 

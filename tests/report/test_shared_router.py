@@ -20,10 +20,10 @@ from coe.serving.router_config import RouterSettings
 from coe.serving.surroundings import ModelAccess
 from coe.simulator.virtual_clock import run_virtually
 from coe.types.records import NodeSpan
-from tests import factories
-from tests import report_case as case
 from tests.report.records_case import CPU, GPU, HOUR_S, record_hour, shared_plan
 from tests.serving.active_plan_case import FakeCluster
+from tests.support import factories
+from tests.support import report_case as case
 
 T4_PART = factories.offer("box-t4", "T4", 0.30, part_of="box", market="owned")
 L4_PART = factories.offer("box-l4", "L4", 0.50, part_of="box", market="owned")

@@ -14,7 +14,7 @@ from coe.report.sums.shift import BLOCK_S, MIN_BLOCKS, ShiftMonitor
 from coe.types import Cascade, Tier
 from coe.types.shift import AnswerProfile, ExpectedShare, ShiftCounts
 from coe.types.tables import PredictionTable
-from tests import factories
+from tests.support import factories
 
 ALONE = Cascade(tiers=(Tier(members=("small",)),))
 VOTERS = ("small", "middle", "other")

@@ -10,7 +10,7 @@ from coe.report.speeds import MIN_CALLS, measure_speeds
 from coe.report.sums.totals import Totals
 from coe.types.observations import BatchCurve
 from coe.types.records import BatchRun
-from tests import report_case as case
+from tests.support import report_case as case
 
 PLAN = case.plan()
 LARGE = next(placement for placement in PLAN.placements if placement.member == "large")

@@ -15,7 +15,7 @@ from coe.report.summarise import gather, summarise
 from coe.report.sums.window import cut_span, part_of_run
 from coe.report.types import Report
 from coe.types.records import Answer, BatchRun, Bench, NodeSpan, Record
-from tests import report_case as case
+from tests.support import report_case as case
 
 
 def report(**changes: Any) -> Report:

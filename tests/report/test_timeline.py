@@ -20,9 +20,9 @@ from coe.report.views.text import render_text
 from coe.simulator.month import rent_steps, replay_load
 from coe.types.loads import LoadCurve
 from coe.types.records import Answer, NodeSpan
-from tests import report_case as case
-from tests.fleet_case import aws_plan
-from tests.ledger_case import SCALING, autoscaled_plan
+from tests.support import report_case as case
+from tests.support.fleet_case import aws_plan
+from tests.support.ledger_case import SCALING, autoscaled_plan
 
 START_S = case.EPOCH_S // 3600 * 3600
 SINGLE_RENT = ((0.5, 3.96), (1.0, 7.56))

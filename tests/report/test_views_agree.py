@@ -28,9 +28,9 @@ from coe.serving.shared_totals import SharedTotals
 from coe.types import LoadPoint, Plan
 from coe.types.records import Answer, BatchRun, NodeSpan
 from docs.recordings import copy_recording
-from tests import report_case as case
-from tests import whole_ledger as oracle
-from tests.ledger_case import autoscaled_plan, write
+from tests.support import report_case as case
+from tests.support import whole_ledger as oracle
+from tests.support.ledger_case import autoscaled_plan, write
 
 pytestmark = pytest.mark.slow
 

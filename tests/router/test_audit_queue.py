@@ -19,8 +19,8 @@ from coe.simulator.virtual_clock import run_virtually
 from coe.types import Audits, Cascade, Placement, Plan, Tier
 from coe.types.records import Answer, Audit, BatchRun, Record
 from coe.types.tables import PredictionTable
-from tests import factories
-from tests import report_case as case
+from tests.support import factories
+from tests.support import report_case as case
 
 TABLE = factories.table(300, members=("small", "other", "large"), classes=3)
 SERVICE_S = {"small": 0.01, "other": 0.012, "large": 0.05}

@@ -14,7 +14,7 @@ from coe.report.sums.audits import Audited, AuditSums, audited
 from coe.router.audits import AuditBudget, AuditSampler, alert_threshold, certified_rate, usd_per_audit
 from coe.types import Audits, Cascade, Claim, Tier
 from coe.types.records import Answer, Audit, Auditing, BatchRun, Record
-from tests import report_case as case
+from tests.support import report_case as case
 
 AUDITS = Audits(share=0.5, usd_per_hour=1.0, alarm_above=0.05)
 CASCADE = case.plan().cascade

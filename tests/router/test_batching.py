@@ -13,8 +13,8 @@ from coe.router.capacity import MIN_LONE_ARRIVALS, ArrivalGaps
 from coe.router.queries import MemberReply
 from coe.types import Cascade, Placement, Tier
 from coe.types.records import Answer
-from tests import factories
-from tests.core_case import CASCADE, TABLE, Service, placement
+from tests.support import factories
+from tests.support.core_case import CASCADE, TABLE, Service, placement
 
 
 @pytest.mark.parametrize(

@@ -10,8 +10,8 @@ from coe.router.circuit_breaker import PlacementPicker
 from coe.router.queries import MemberReply, Unanswered
 from coe.types import Placement
 from coe.types.records import Answer
-from tests import factories
-from tests.core_case import CASCADE, Service, hangs, placement
+from tests.support import factories
+from tests.support.core_case import CASCADE, Service, hangs, placement
 
 
 def test_traffic_is_divided_as_planned() -> None:

@@ -12,8 +12,8 @@ from coe.cascade.evaluate import route
 from coe.router.queries import Unanswered
 from coe.types.records import Answer
 from coe.types.tables import PredictionTable
-from tests import factories
-from tests.core_case import TABLE, Service
+from tests.support import factories
+from tests.support.core_case import TABLE, Service
 
 
 def agreed(rows: int) -> PredictionTable:

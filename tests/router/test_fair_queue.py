@@ -20,8 +20,8 @@ from coe.simulator.virtual_clock import run_virtually
 from coe.types import Audits, Cascade, Placement, Tier
 from coe.types.records import Answer, Audit, BatchRun, Record
 from coe.types.sizes import SizeCurve
-from tests import report_case
-from tests.core_case import placement, running
+from tests.support import report_case
+from tests.support.core_case import placement, running
 
 SLO_S = 1.0
 BATCH_SIZE = 16

@@ -13,7 +13,7 @@ from coe.router.core import RouterCore
 from coe.router.queries import MemberReply, Unanswered
 from coe.types import Placement
 from coe.types.records import Answer
-from tests.core_case import CASCADE, TABLE, Service, placement, until_idle
+from tests.support.core_case import CASCADE, TABLE, Service, placement, until_idle
 
 ROWS = range(8)
 SLOW_S = 0.3

@@ -12,7 +12,7 @@ from coe.router.queries import MemberReply, Overloaded, TooMuchWork, Unanswered,
 from coe.simulator.virtual_clock import run_virtually
 from coe.types import Cascade, Placement, Tier
 from coe.types.records import Answer
-from tests.core_case import Service, placement, running
+from tests.support.core_case import Service, placement, running
 
 SLO_S = 1.0
 CASCADE = Cascade(tiers=(Tier(members=("large",)),))

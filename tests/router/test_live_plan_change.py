@@ -11,7 +11,7 @@ from coe.errors import InvalidInput
 from coe.ledger import read_ledger, write_ledger
 from coe.scheduler.diff import reasons_to_redeploy
 from coe.types import Plan
-from tests.plan_case import planned
+from tests.support.plan_case import planned
 
 PLAN = planned()
 

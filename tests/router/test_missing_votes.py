@@ -11,8 +11,8 @@ from coe.cascade.evaluate import route
 from coe.router.queries import DeviceLost, MemberReply, Unanswered
 from coe.types import Placement
 from coe.types.records import Answer
-from tests import factories
-from tests.core_case import CASCADE, TABLE, Member, Service, fails, hangs
+from tests.support import factories
+from tests.support.core_case import CASCADE, TABLE, Member, Service, fails, hangs
 
 
 async def _wrong_shape(_where: Placement, batch: np.ndarray) -> MemberReply:

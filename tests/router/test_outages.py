@@ -13,8 +13,8 @@ from coe.router.queries import Overloaded, Unanswered
 from coe.simulator.virtual_clock import run_virtually
 from coe.types import Cascade, Tier
 from coe.types.outages import VoterOutage
-from tests import factories
-from tests.core_case import Service, fails, placement, running
+from tests.support import factories
+from tests.support.core_case import Service, fails, placement, running
 
 TABLE = factories.table(n=600)
 SLO_S = 0.5

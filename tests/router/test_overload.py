@@ -12,7 +12,7 @@ from coe.router.queries import Overloaded, Unanswered
 from coe.simulator.virtual_clock import run_virtually
 from coe.types import Cascade, Tier
 from coe.types.records import Answer
-from tests.core_case import CASCADE, TABLE, Service, fails, hangs, items, placement
+from tests.support.core_case import CASCADE, TABLE, Service, fails, hangs, items, placement
 
 
 def test_deadline_is_split_among_the_tiers_and_met() -> None:

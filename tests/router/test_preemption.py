@@ -10,8 +10,8 @@ from coe.simulator.machines import Machines
 from coe.simulator.stations import Station
 from coe.simulator.virtual_clock import run_virtually
 from coe.types import Scenario
-from tests import factories
 from tests.planner.shared_nodes_case import make_plan
+from tests.support import factories
 
 SHARES = (1.0, 0.875, 0.75, 0.625, 0.5, 0.25, 0.125)
 

@@ -14,8 +14,8 @@ from coe.router.queries import Answers, CostTracker, MemberReply, Query
 from coe.simulator.virtual_clock import run_virtually
 from coe.types import Placement
 from coe.types.records import Answer, BatchRun, Record
-from tests import factories
-from tests.core_case import items, placement, recorded, running, until_idle
+from tests.support import factories
+from tests.support.core_case import items, placement, recorded, running, until_idle
 
 PRICE = {"small": 1.0, "middle": 2.0, "other": 3.0, "large": 5.0}
 TABLE = factories.table(n=60)

@@ -10,7 +10,7 @@ from coe.router.queries import Answers, MemberReply, Unanswered
 from coe.types import Placement
 from coe.types.records import Answer
 from coe.utils.backoff import Backoff
-from tests.core_case import CASCADE, Service, fails, items
+from tests.support.core_case import CASCADE, Service, fails, items
 
 
 def told(service: Service, requests: int = 1) -> list[Answers]:

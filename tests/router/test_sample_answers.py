@@ -5,7 +5,7 @@ from __future__ import annotations
 from types import SimpleNamespace
 
 from coe.router.sample_answers import has_free_idle_time
-from tests import report_case
+from tests.support import report_case
 
 PLAN = report_case.plan()
 FIXED_FLEET = SimpleNamespace(demand=None)

@@ -11,7 +11,7 @@ from coe.project.file import ProjectFile
 from coe.router.demand import DemandMeter, FullBatchTime
 from coe.router.scaling import Bounds, ReplicaPolicy, Sizing, node_bounds, peak_load, replica_bounds, replicas_for_load
 from coe.types import Scaling
-from tests.fleet_case import aws_plan, shared_router_plan, snapshot
+from tests.support.fleet_case import aws_plan, shared_router_plan, snapshot
 
 
 def with_large(plan, **changes):

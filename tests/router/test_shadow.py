@@ -16,7 +16,7 @@ from coe.simulator.virtual_clock import run_virtually
 from coe.types import Cascade, Placement, Tier
 from coe.types.cascades import ProbabilityScale
 from coe.types.records import Audit
-from tests import factories
+from tests.support import factories
 
 TABLE = factories.table(n=150, classes=3)
 A, B, C, LARGE = TABLE.members

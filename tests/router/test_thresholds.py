@@ -19,7 +19,7 @@ from coe.serving.replica_server import ReplicaServer
 from coe.serving.transport import ReplicaConnection
 from coe.types import Cascade, Member, Placement, Pool, Tier
 from coe.types.records import Answer
-from tests.core_case import TABLE, Service
+from tests.support.core_case import TABLE, Service
 
 assert TABLE.probs is not None
 EAGER = replace(TABLE, answers=np.where(TABLE.probs[:, :, 1] >= 0.1, 1, TABLE.answers))

@@ -21,7 +21,7 @@ from coe.scheduler.schedule import peak_plan, schedule
 from coe.simulator.verify import Verdict, judged
 from coe.types import BatchTiming, Cascade, Prices, Profiles, Scaling, Tier
 from coe.types.loads import LoadCurve
-from tests import factories
+from tests.support import factories
 
 pytestmark = pytest.mark.slow
 

@@ -23,7 +23,7 @@ from coe.simulator.month import price_month
 from coe.simulator.router_run import run_routers
 from coe.types import BatchTiming, Prices, Profiles, Scaling
 from coe.types.loads import LoadCurve
-from tests import factories
+from tests.support import factories
 
 pytestmark = pytest.mark.slow
 

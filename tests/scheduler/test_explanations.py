@@ -12,8 +12,8 @@ from coe.scheduler.diff import diff, format_diff
 from coe.scheduler.what_if import apply_changes, parse_changes
 from coe.types import Cascade, LoadPoint, Tier
 from coe.types.plans import break_even
-from tests import factories, plan_case
-from tests.plan_case import place
+from tests.support import factories, plan_case
+from tests.support.plan_case import place
 
 TABLE = factories.table(n=2000)
 

@@ -21,8 +21,8 @@ from coe.scheduler.schedule import schedule
 from coe.scheduler.what_if import apply_changes
 from coe.types import Access, Plan, Scaling
 from coe.types.loads import LoadCurve
-from tests.fleet_case import SETUP
-from tests.invoice_case import request_on
+from tests.support.fleet_case import SETUP
+from tests.support.invoice_case import request_on
 
 T4_AND_L4 = ["aws/g4dn.xlarge", "aws/g6.xlarge"]
 """Each has four vCPUs. The T4 is cheaper for its work, and the L4 does more with a part of the quota."""

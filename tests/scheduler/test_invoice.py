@@ -17,7 +17,7 @@ from coe.scheduler.schedule import schedule
 from coe.types import Profiles, Scaling
 from coe.types.loads import LoadCurve
 from coe.types.workloads import Budget
-from tests.invoice_case import request_on
+from tests.support.invoice_case import request_on
 
 NODE_USD = 15.65
 """A month of a 150 GB gp3 disk at $0.08 per GB, and of an IPv4 address at $0.005 per hour."""

@@ -12,7 +12,7 @@ from benchmarks.planning.small_projects import contested_project
 from coe.simulator.month import running_replicas
 from coe.types import Scaling
 from coe.types.loads import LoadCurve
-from tests.published_data import DATA, needs_data
+from tests.support.published_data import DATA, needs_data
 
 PROTEUS = "throughput_proteus/aggregate_profiled.csv"
 RELAXATIONS = ("one more type", "machines: aws", "looser SLO", "faster model", "lower load")

@@ -7,7 +7,7 @@ import pytest
 import coe
 from coe.errors import Infeasible
 from coe.planner.packing import pack_nodes, planned_gpus
-from tests.gpu_project import write_gpu_project
+from tests.support.gpu_project import write_gpu_project
 
 pytestmark = pytest.mark.slow
 

@@ -8,7 +8,7 @@ from coe.cascade.certify import certify
 from coe.cascade.search import search
 from coe.scheduler.plot_candidates import MAX_CASCADES, candidates_to_plot
 from coe.types import Plan
-from tests import factories, report_case
+from tests.support import factories, report_case
 
 COST = {"small": 0.0001, "middle": 0.00016, "other": 0.00012, "large": 0.002}
 

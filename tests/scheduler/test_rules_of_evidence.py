@@ -27,7 +27,7 @@ from coe.types.records import BatchRun, NodeSpan
 from coe.types.shift import ShiftStatus
 from coe.types.sizes import ItemSizes, SizeCurve, WorkBySize
 from coe.types.sums import HOUR_S, RouterFacts
-from tests import factories
+from tests.support import factories
 
 pytestmark = pytest.mark.slow
 

@@ -11,8 +11,8 @@ from coe.report.money import monthly
 from coe.report.savings import saving_breakdown
 from coe.scheduler.request import single_model_cascade
 from coe.types import Cascade, Profiles, Tier
-from tests import factories
-from tests.plan_case import place
+from tests.support import factories
+from tests.support.plan_case import place
 
 pytestmark = pytest.mark.slow
 

@@ -8,7 +8,7 @@ import pytest
 from tests.scoring import case
 from tests.scoring.hosted_case import texts, write_project
 from tests.scoring.provider import Provider
-from tests.threaded_server import listening
+from tests.support.threaded_server import listening
 
 
 @pytest.fixture

@@ -14,7 +14,7 @@ from coe.scoring.pass_planning import (
     node_options,
     required_deadline_s,
 )
-from tests.factories import offer
+from tests.support.factories import offer
 
 
 def test_passes_match_a_manual_calculation() -> None:

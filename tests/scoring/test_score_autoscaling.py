@@ -8,8 +8,8 @@ from pathlib import Path
 import pytest
 
 from coe.cluster.labels import NODE_TYPE_LABEL
-from tests.autoscaling_cluster import autoscaling_cluster, node_group
 from tests.scoring import case
+from tests.support.autoscaling_cluster import autoscaling_cluster, node_group
 
 pytestmark = [pytest.mark.slow, pytest.mark.serving]
 

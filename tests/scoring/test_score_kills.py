@@ -15,8 +15,8 @@ import pytest
 
 from tests.scoring import case
 from tests.scoring.case import FLAGS, assert_scored, calls, write_parts
-from tests.skips import needs_linux
-from tests.stock_cluster import stock_cluster
+from tests.support.skips import needs_linux
+from tests.support.stock_cluster import stock_cluster
 
 pytestmark = pytest.mark.slow
 

@@ -17,7 +17,7 @@ from coe.servers import server, supervisor
 from coe.servers.supervisor import Supervisor
 from tests.gateway.gateway_case import wait_until
 from tests.servers.server_case import PLAYED, is_gone, spec, with_engine
-from tests.skips import needs_linux
+from tests.support.skips import needs_linux
 
 pytestmark = pytest.mark.slow
 

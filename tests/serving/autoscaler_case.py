@@ -10,7 +10,7 @@ from concurrent.futures import ThreadPoolExecutor
 import httpx
 import yaml
 
-from tests.stock_cluster import HTTP_OPTIONS
+from tests.support.stock_cluster import HTTP_OPTIONS
 
 T4 = "g4dn.xlarge"
 L4 = "g6.xlarge"

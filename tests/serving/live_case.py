@@ -15,8 +15,8 @@ from coe.serving.http.web import application
 from coe.serving.live_totals import LiveTotals
 from coe.types import MISSING_VOTE, Access, Plan
 from coe.types.records import Answer, BatchRun, NodeSpan
-from tests import report_case as case
-from tests.threaded_server import listening
+from tests.support import report_case as case
+from tests.support.threaded_server import listening
 
 NOW_S = case.EPOCH_S
 UP_S = 600.0

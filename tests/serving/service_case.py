@@ -12,10 +12,10 @@ from coe.ledger import read_ledger
 from coe.types import Cascade, Fleet, Member, Plan, Pool, Scaling, Tier
 from coe.types.records import Answer, Record
 from coe.types.tables import PredictionTable
-from tests import factories
-from tests.plan_case import place
 from tests.serving.conftest import fleet
-from tests.stock_cluster import TIMEOUT_S
+from tests.support import factories
+from tests.support.plan_case import place
+from tests.support.stock_cluster import TIMEOUT_S
 
 
 @dataclass(frozen=True)

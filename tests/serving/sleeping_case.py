@@ -12,7 +12,7 @@ from contextlib import contextmanager
 import httpx
 import yaml
 
-from tests.stock_cluster import HTTP_OPTIONS, START_NODE, stock_cluster
+from tests.support.stock_cluster import HTTP_OPTIONS, START_NODE, stock_cluster
 
 LARGE_S = 0.4
 MODEL = '''

@@ -24,8 +24,8 @@ from coe.serving.transport import MemberError
 from coe.simulator.virtual_clock import run_virtually
 from coe.types import Audits, Placement, Plan
 from coe.types.records import Answer, Audit, Auditing, BatchRun, NodeSpan
-from tests import report_case as case
 from tests.serving.active_plan_case import AUDITS, member, quick
+from tests.support import report_case as case
 
 
 def served(audits: Audits | None, ledger: Path, queries: int = 160) -> ActivePlan:

@@ -20,8 +20,8 @@ from coe.types.records import Answer
 from coe.types.shift import ShiftStatus
 from coe.types.sums import RouterFacts
 from coe.web.prometheus import as_text, families
-from tests import report_case as case
 from tests.serving.live_case import AUDITS
+from tests.support import report_case as case
 
 pytestmark = pytest.mark.system
 

@@ -26,10 +26,10 @@ from coe.deploy.node_groups import FOLDER
 from coe.project.classifiers.serve.serve_config import write_cluster_files
 from coe.simulator.router_run import run_routers
 from coe.types import Scenario
-from tests.autoscaling_cluster import HEAD, ROOT, AutoscalingCluster, autoscaling_cluster
-from tests.metadata_mock import metadata_mock
 from tests.serving.autoscaler_case import HIGH_PER_S, L4, LOW_PER_S, T4, TIMEOUT_S, Client, wait_for, write_project
-from tests.stock_cluster import BIN
+from tests.support.autoscaling_cluster import HEAD, ROOT, AutoscalingCluster, autoscaling_cluster
+from tests.support.metadata_mock import metadata_mock
+from tests.support.stock_cluster import BIN
 
 pytestmark = pytest.mark.serving
 

@@ -14,8 +14,8 @@ from coe.serving.router_config import RouterSettings
 from coe.serving.surroundings import ModelAccess
 from coe.simulator.virtual_clock import run_virtually
 from coe.types.records import Answer
-from tests import report_case
 from tests.serving.active_plan_case import member, quick
+from tests.support import report_case
 
 
 class Flaky:

@@ -22,9 +22,9 @@ from coe.simulator.virtual_clock import run_virtually
 from coe.types import Placement, Plan
 from coe.types.records import NodeSpan, Record
 from coe.web.clock import steady
-from tests import hosted_case
-from tests import report_case as case
-from tests.skips import needs_linux
+from tests.support import hosted_case
+from tests.support import report_case as case
+from tests.support.skips import needs_linux
 
 HOUR_S = 3600.0
 ROOT = Path(__file__).parent.parent.parent

@@ -19,7 +19,7 @@ from coe.project.running import RunningService
 from coe.project.starter import write_starter
 from coe.storage import files
 from coe.utils.release import release_id
-from tests import plan_case
+from tests.support import plan_case
 
 HERE = {"python": "3.12.1", "ray": "2.60.0", "coe": "1.0"}
 

@@ -22,8 +22,8 @@ from coe.serving.surroundings import ClusterView, ModelAccess
 from coe.simulator.virtual_clock import run_virtually
 from coe.types import Audits, Member, Placement, Plan
 from coe.types.records import Answer
-from tests import report_case
 from tests.serving.active_plan_case import quick
+from tests.support import report_case
 
 pytestmark = pytest.mark.slow
 

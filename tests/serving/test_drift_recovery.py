@@ -15,7 +15,7 @@ from benchmarks.classifiers.virtual_service import write_project
 from coe.deploy.local_cluster import free_port
 from tests.project.test_live_guarantee import DIFFERS, scores
 from tests.serving.service_case import edit, wait_until
-from tests.stock_cluster import HTTP_OPTIONS, StockCluster
+from tests.support.stock_cluster import HTTP_OPTIONS, StockCluster
 
 pytestmark = [pytest.mark.serving, pytest.mark.long]
 

@@ -18,7 +18,7 @@ from coe.serving.gpu_layout import gpus_of
 from coe.serving.gpu_packing import START_S, GpuPacking, GpuReservation, GpuUsage
 from coe.simulator.virtual_clock import run_virtually
 from coe.utils.private_controller import LeavingNodes
-from tests import report_case
+from tests.support import report_case
 
 LOAD_S = 12
 PLAN = report_case.plan()

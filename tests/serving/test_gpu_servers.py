@@ -13,9 +13,9 @@ import pytest
 
 import coe
 from coe.deploy.local_cluster import free_port
-from tests.gpu_project import write_gpu_project
 from tests.serving.service_case import wait_until
-from tests.stock_cluster import HTTP_OPTIONS, START_NODE, stock_cluster
+from tests.support.gpu_project import write_gpu_project
+from tests.support.stock_cluster import HTTP_OPTIONS, START_NODE, stock_cluster
 
 pytestmark = [pytest.mark.serving, pytest.mark.long]
 

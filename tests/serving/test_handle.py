@@ -19,8 +19,8 @@ from coe.errors import InvalidInput, NotAnswered
 from coe.storage.files import to_yaml, write_predictions
 from coe.types import Access
 from coe.types.records import Answer, BatchRun
-from tests import factories
 from tests.serving.service_case import Live, settled, table_plan
+from tests.support import factories
 
 pytestmark = pytest.mark.serving
 

@@ -22,7 +22,7 @@ from coe.serving.member import HostedReplica, MemberReplica
 from coe.storage.files import read, write
 from coe.types import Member, Plan, Pool
 from coe.types.records import NodeSpan
-from tests import hosted_case, plan_case
+from tests.support import hosted_case, plan_case
 
 NAN = float("nan")
 PRICE = hosted_case.price(usd_per_call=0.01)

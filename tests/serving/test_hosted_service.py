@@ -22,11 +22,11 @@ from coe.storage.files import to_yaml, write_predictions
 from coe.types import Access, ApiPrice, Fleet, Member, Plan, Pool, Profiles
 from coe.types.records import Answer, BatchRun
 from coe.types.tables import PredictionTable
-from tests import factories
 from tests.gateway.provider_case import running
-from tests.plan_case import place
-from tests.replay_endpoint import ReplayEndpoint
 from tests.serving.conftest import Deployed, ServePorts
+from tests.support import factories
+from tests.support.plan_case import place
+from tests.support.replay_endpoint import ReplayEndpoint
 
 pytestmark = pytest.mark.serving
 

@@ -17,11 +17,11 @@ import coe
 from coe.deploy.local_cluster import JOINED, OBJECT_STORE_BYTES, free_port
 from coe.deploy.node_groups import FOLDER
 from coe.project.classifiers.serve.serve_config import write_cluster_files
-from tests.autoscaling_cluster import HEAD, RAY, _environment
 from tests.serving.autoscaler_case import PROJECT, Client, write_project
 from tests.serving.service_case import wait_until
-from tests.skips import needs_linux
-from tests.stock_cluster import StockCluster, _kill_all
+from tests.support.autoscaling_cluster import HEAD, RAY, _environment
+from tests.support.skips import needs_linux
+from tests.support.stock_cluster import StockCluster, _kill_all
 
 pytestmark = [pytest.mark.serving, pytest.mark.long, needs_linux("a Ray node with its own ports")]
 

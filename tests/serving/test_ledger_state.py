@@ -13,7 +13,7 @@ from coe.report.views.text import render_text
 from coe.serving.http.metrics import ledger_exposition, process_exposition
 from coe.serving.live_totals import LiveTotals
 from coe.types.records import NodeSpan
-from tests import report_case as case
+from tests.support import report_case as case
 
 
 def watching(state: LedgerState | None) -> LiveTotals:

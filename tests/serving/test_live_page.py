@@ -19,9 +19,9 @@ from coe.types import Access, BearerTokens, RouterPlacement, Tried
 from coe.types.base import significant
 from coe.web.static_page import page
 from coe.web.tokens import token_entry
-from tests import report_case as case
-from tests.browser import Look, browser
 from tests.serving.live_case import AUDITS, UP_S, served, watch
+from tests.support import report_case as case
+from tests.support.browser import Look, browser
 
 DRIFTING = AUDITS.model_copy(
     update={

@@ -27,9 +27,9 @@ from coe.serving.http.metrics import exposition, fleet_exposition, ledger_exposi
 from coe.types.records import Answer
 from coe.types.shift import ShiftStatus
 from coe.types.sums import RouterFacts
-from tests import report_case as case
 from tests.report.records_case import counted, drawn, end_s
 from tests.serving.live_case import AUDITS
+from tests.support import report_case as case
 
 GRAFANA = Path(__file__).parents[2] / "deployments" / "grafana"
 NOW_S = case.START_S + 15

@@ -23,7 +23,7 @@ from coe.serving.pending_alerts import PendingAlerts
 from coe.serving.recorder import Recorder
 from coe.simulator.virtual_clock import run_virtually
 from coe.types import Scaling
-from tests import report_case as case
+from tests.support import report_case as case
 
 GPU = "a100-node"
 LARGE = f"large@{GPU}"

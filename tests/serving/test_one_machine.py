@@ -28,9 +28,9 @@ from coe.cascade.evaluate import route
 from coe.cluster.labels import CPU_SHARE_ENV
 from coe.deploy import local_cluster
 from coe.deploy.local_cluster import free_port
-from tests.gpu_project import write_gpu_project
-from tests.nvidia_smi import install_gpus
-from tests.stock_cluster import HTTP_OPTIONS, StockCluster, stock_cluster
+from tests.support.gpu_project import write_gpu_project
+from tests.support.nvidia_smi import install_gpus
+from tests.support.stock_cluster import HTTP_OPTIONS, StockCluster, stock_cluster
 
 pytestmark = pytest.mark.serving
 

@@ -18,9 +18,9 @@ import yaml
 import coe
 from coe.deploy.local_cluster import free_port
 from coe.project.classifiers.serve.serve_config import write_cluster_files
-from tests.autoscaling_cluster import autoscaling_cluster
 from tests.serving.autoscaler_case import PROJECT, SCALING, Client, wait_for, write_project
-from tests.stock_cluster import HTTP_OPTIONS
+from tests.support.autoscaling_cluster import autoscaling_cluster
+from tests.support.stock_cluster import HTTP_OPTIONS
 
 pytestmark = [pytest.mark.serving, pytest.mark.long]
 

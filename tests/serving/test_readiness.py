@@ -16,8 +16,8 @@ from coe.serving.transport import NoReplica
 from coe.simulator.virtual_clock import run_virtually
 from coe.types import Placement
 from coe.types.outages import VoterOutage
-from tests import factories, report_case
 from tests.serving.active_plan_case import quick
+from tests.support import factories, report_case
 
 
 class Case:

@@ -29,7 +29,7 @@ from coe.types.servers import ServedModel, ServerPlacement
 from tests.members.hub_case import downloaded
 from tests.project.engine_case import GUARD, guarded_project
 from tests.serving.service_case import wait_until
-from tests.stock_cluster import BUSY_MACHINE, HTTP_OPTIONS
+from tests.support.stock_cluster import BUSY_MACHINE, HTTP_OPTIONS
 
 pytestmark = [pytest.mark.serving, pytest.mark.long]
 

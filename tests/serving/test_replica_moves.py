@@ -8,7 +8,6 @@ import psutil
 import pytest
 
 from coe.deploy.local_cluster import free_port
-from tests.autoscaling_cluster import autoscaling_cluster, node_group
 from tests.serving.service_case import wait_until
 from tests.serving.sleeping_case import (
     placed,
@@ -19,6 +18,7 @@ from tests.serving.sleeping_case import (
     write_model,
     write_project,
 )
+from tests.support.autoscaling_cluster import autoscaling_cluster, node_group
 
 pytestmark = [pytest.mark.serving, pytest.mark.long]
 

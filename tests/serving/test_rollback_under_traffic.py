@@ -15,7 +15,7 @@ import yaml
 from coe.cluster.labels import NODE_TYPE_LABEL
 from coe.deploy.local_cluster import free_port
 from tests.serving.service_case import wait_until
-from tests.stock_cluster import HTTP_OPTIONS, StockCluster, stock_cluster
+from tests.support.stock_cluster import HTTP_OPTIONS, StockCluster, stock_cluster
 
 pytestmark = [pytest.mark.serving, pytest.mark.long]
 

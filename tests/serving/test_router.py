@@ -19,8 +19,8 @@ from coe.serving.self_check_alerts import SelfCheckAlerts
 from coe.serving.surroundings import ClusterView
 from coe.serving.transport import ConnectionPool
 from coe.types.pool import Column
-from tests import report_case
 from tests.serving.active_plan_case import quick
+from tests.support import report_case
 
 HERE = "127.0.0.1"
 TIMEOUT_S = 60.0

@@ -37,7 +37,7 @@ from coe.serving.scaling_policy import ROUTER, member_options, rate, router_opti
 from coe.serving.work_report import WorkReport
 from coe.storage.files import read, to_yaml
 from coe.types import Access, Scaling
-from tests.fleet_case import SETUP, aws_plan
+from tests.support.fleet_case import SETUP, aws_plan
 
 POLICY: Any = replica_queue_length_autoscaling_policy
 

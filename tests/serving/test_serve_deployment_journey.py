@@ -10,7 +10,7 @@ from pathlib import Path
 import pytest
 
 from coe.deploy.local_cluster import free_port
-from tests.stock_cluster import stock_cluster
+from tests.support.stock_cluster import stock_cluster
 
 pytestmark = [pytest.mark.serving, pytest.mark.long]
 

@@ -19,7 +19,7 @@ import yaml
 import coe
 from coe.cascade.evaluate import route
 from coe.deploy.local_cluster import free_port
-from tests.stock_cluster import StockCluster, stock_cluster
+from tests.support.stock_cluster import StockCluster, stock_cluster
 
 pytestmark = [pytest.mark.serving, pytest.mark.long]
 

@@ -31,7 +31,6 @@ from coe.project.servers.plan import served_routes
 from coe.router.balancing import ROUTER
 from coe.servers.planning import timing
 from coe.serving.replica_discovery import running_replicas
-from tests import server_plan_case
 from tests.journeys import steps
 from tests.journeys.commands import run
 from tests.journeys.matrix import Journey
@@ -39,7 +38,8 @@ from tests.journeys.projects import generated_project, model_store
 from tests.servers.server_case import ONE_AT_A_TIME, PYTHON, SCRIPT, is_gone
 from tests.serving.service_case import config_with_two_routers, edit
 from tests.serving.service_case import wait_until as poll_until
-from tests.stock_cluster import BIN, HTTP_OPTIONS, TIMEOUT_S, StockCluster
+from tests.support import server_plan_case
+from tests.support.stock_cluster import BIN, HTTP_OPTIONS, TIMEOUT_S, StockCluster
 
 pytestmark = pytest.mark.serving
 

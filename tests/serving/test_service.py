@@ -34,9 +34,9 @@ from coe.storage.files import to_yaml, write_predictions
 from coe.types import Access, Audits, Fleet, Plan
 from coe.types.records import Answer, Audit, BatchRun, Bench, NodeSpan
 from coe.types.tables import PredictionTable
-from tests import factories
 from tests.serving.conftest import Deployed, ServePorts
 from tests.serving.service_case import Live, settled, table_plan
+from tests.support import factories
 
 pytestmark = pytest.mark.serving
 

@@ -27,10 +27,10 @@ from coe.simulator.virtual_clock import run_virtually
 from coe.types import Audits, Plan, RouterPlacement, Scaling
 from coe.types.plan_parts import PlanCosts
 from coe.types.records import Answer
-from tests import report_case as case
 from tests.serving.active_plan_case import AUDITS, FakeCluster, member, quick
 from tests.serving.conftest import Deployed, ServePorts
 from tests.serving.service_case import config_with_two_routers, plan_with_idle_router, wait_until
+from tests.support import report_case as case
 
 PLAN = quick(case.plan())
 

@@ -30,8 +30,8 @@ from coe.serving.transport import ReplicaConnection
 from coe.types import Access
 from coe.types.plan_parts import SharedModel
 from coe.types.records import Answer, BatchRun
-from tests.core_case import Service, placement
-from tests.shared_replica_case import (
+from tests.support.core_case import Service, placement
+from tests.support.shared_replica_case import (
     CASCADE,
     ENSEMBLE,
     PREPROCESSING,

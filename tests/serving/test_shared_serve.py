@@ -19,7 +19,7 @@ import yaml
 from coe.deploy.local_cluster import free_port
 from tests.project.gateway_case import GATEWAY
 from tests.serving.service_case import edit, wait_until
-from tests.stock_cluster import BIN, HTTP_OPTIONS, TIMEOUT_S, StockCluster, stock_cluster
+from tests.support.stock_cluster import BIN, HTTP_OPTIONS, TIMEOUT_S, StockCluster, stock_cluster
 
 pytestmark = pytest.mark.serving
 

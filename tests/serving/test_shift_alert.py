@@ -22,8 +22,8 @@ from coe.serving.surroundings import ModelAccess
 from coe.simulator.virtual_clock import run_virtually
 from coe.types import Cascade, IntArray, Placement, Plan, Tier
 from coe.types.outages import VoterOutage
-from tests import factories, report_case
 from tests.serving.active_plan_case import FakeCluster, quick
+from tests.support import factories, report_case
 
 pytestmark = pytest.mark.slow
 

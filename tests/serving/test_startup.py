@@ -10,7 +10,7 @@ import pytest
 
 from coe.deploy.local_cluster import free_port
 from tests.serving.service_case import wait_until
-from tests.stock_cluster import HTTP_OPTIONS, stock_cluster
+from tests.support.stock_cluster import HTTP_OPTIONS, stock_cluster
 
 pytestmark = [pytest.mark.serving, pytest.mark.long]
 

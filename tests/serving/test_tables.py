@@ -37,8 +37,8 @@ from coe.serving.transport import ReplicaConnection
 from coe.types import Access, Member
 from coe.types.pool import Column
 from coe.web.request_context import UniqueIds
-from tests import factories
 from tests.serving.web_case import NAME, TABLE, Served, planned, served
+from tests.support import factories
 
 COLUMNS = (
     Column(name="row", type="int64", example=1),

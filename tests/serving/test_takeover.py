@@ -17,7 +17,7 @@ from coe.serving.takeover import MAX_IDLE_S, Progress, Takeover, takeover_of
 from coe.types import Scaling
 from coe.types.plan_parts import Standby
 from coe.utils.private_api import GetClusterStatusReply
-from tests.fleet_case import aws_plan, snapshot
+from tests.support.fleet_case import aws_plan, snapshot
 
 LARGE = "large@g5.xlarge"
 STANDBY = "large@g6.xlarge"

@@ -32,8 +32,8 @@ from coe.serving.telemetry import provider_of
 from coe.serving.tracing import QueryTracing, Traced, TracedRpc
 from coe.types import Access, Audits, Cascade, Placement, Plan, Tier, Tracing
 from coe.web.access import AccessPolicy
-from tests.core_case import recorded, running, until_idle
 from tests.serving.web_case import TABLE, planned, row_numbers
+from tests.support.core_case import recorded, running, until_idle
 
 PLAN = planned()
 ROUTING = route(PLAN.cascade, TABLE)

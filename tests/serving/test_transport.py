@@ -33,8 +33,8 @@ from coe.serving.transport import (
 from coe.serving.wire import NONCE_BYTES, PROOF_BYTES, HandshakeFailed, ReplicaClosing
 from coe.types import Placement
 from coe.types.sizes import SizeCurve
-from tests.core_case import placement
-from tests.skips import needs_linux
+from tests.support.core_case import placement
+from tests.support.skips import needs_linux
 
 HERE = "127.0.0.1"
 TIMEOUT_S = 60.0

@@ -23,13 +23,13 @@ from coe.project import shutdown
 from coe.project.gateway import bills as gateway_bills
 from coe.project.opening import kind_of
 from coe.serving.replica_discovery import running_replicas
-from tests.fleet_case import aws_plan
 from tests.gateway.gateway_case import wait_until
 from tests.gateway.provider_case import Provider, running
 from tests.project.gateway_case import CHEAP, project
 from tests.project.hosted_projects import HOSTED
 from tests.serving.conftest import ServePorts
-from tests.starter_case import write_quick_starter
+from tests.support.fleet_case import aws_plan
+from tests.support.starter_case import write_quick_starter
 
 pytestmark = pytest.mark.serving
 

@@ -5,7 +5,7 @@ from pathlib import Path
 
 import pytest
 
-from tests.stock_cluster import START_NODE, stock_cluster
+from tests.support.stock_cluster import START_NODE, stock_cluster
 
 pytestmark = [pytest.mark.serving, pytest.mark.long]
 

@@ -25,10 +25,10 @@ from coe.types.clients import ClientSettings
 from coe.types.pool import Column
 from coe.types.records import Answer, Record
 from coe.types.tables import PredictionTable
-from tests import factories
-from tests.core_case import recorded
-from tests.plan_case import place
-from tests.threaded_server import listening
+from tests.support import factories
+from tests.support.core_case import recorded
+from tests.support.plan_case import place
+from tests.support.threaded_server import listening
 
 NAME = "vision/cascade"
 """With a slash, as names may have one."""

@@ -10,9 +10,9 @@ from coe.simulator.arrivals import poisson, stream
 from coe.simulator.router_run import run_routers
 from coe.types import Audits, Cascade, Failures, NodeLoss, Prices, Scaling, Scenario, Tier
 from coe.types.records import Answer, Audit
-from tests import factories, plan_case
 from tests.planner.shared_nodes_case import cpu, make_profiles
 from tests.planner.shared_nodes_case import make_plan as make_shared_plan
+from tests.support import factories, plan_case
 
 pytestmark = pytest.mark.slow
 

@@ -17,9 +17,9 @@ from coe.simulator.compiled_run import run_compiled
 from coe.simulator.month import price_month, replay_load
 from coe.types import CostLine, Prices, Scaling, Scenario
 from coe.types.loads import Headroom, LoadCurve
-from tests import factories, hosted_case
-from tests.fleet_case import aws_plan
-from tests.plan_case import planned, request_for
+from tests.support import factories, hosted_case
+from tests.support.fleet_case import aws_plan
+from tests.support.plan_case import planned, request_for
 
 LARGE = single_model_cascade("large")
 TABLE = factories.table(n=400)

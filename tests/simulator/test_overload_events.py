@@ -11,8 +11,8 @@ from coe.report.views.text import render_text
 from coe.simulator.arrivals import poisson, stream
 from coe.simulator.router_run import run_routers
 from coe.types import Cascade, Failures, NodeLoss, Scenario, Tier
-from tests import factories, plan_case
 from tests.report.records_case import counted, end_s
+from tests.support import factories, plan_case
 
 TABLE = factories.table(n=400)
 CASCADE = Cascade(tiers=(Tier(members=("small",), rule="score", threshold=0.8), Tier(members=("large",))))

@@ -38,7 +38,7 @@ from coe.types import (
     TokenRate,
 )
 from coe.types.records import Answer, BatchRun, NodeSpan
-from tests import factories, hosted_case, plan_case
+from tests.support import factories, hosted_case, plan_case
 
 pytestmark = pytest.mark.slow
 

@@ -9,8 +9,8 @@ from coe.simulator.compiled_run import run_compiled
 from coe.simulator.router_run import run_routers
 from coe.types import BatchTiming, Cascade, Profiles, Tier
 from coe.types.records import Answer
-from tests import factories
-from tests.plan_case import planned
+from tests.support import factories
+from tests.support.plan_case import planned
 
 pytestmark = pytest.mark.slow
 

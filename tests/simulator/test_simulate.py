@@ -30,7 +30,7 @@ from coe.storage import files
 from coe.types import Failures, Link, NodeLoss, Profiles, Scenario, Sites, Workload
 from coe.types.records import Answer
 from coe.types.workloads import Budget
-from tests import factories, hosted_case, plan_case
+from tests.support import factories, hosted_case, plan_case
 
 TABLE = factories.table(n=2000)
 SAMPLE = TABLE.split("certification")

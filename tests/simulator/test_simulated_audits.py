@@ -33,7 +33,7 @@ from coe.simulator.virtual_clock import run_virtually
 from coe.types import Audits, Cascade, Failures, Placement, Plan, Profiles, Scaling, Scenario
 from coe.types.records import Answer, Audit, Auditing, BatchRun
 from coe.types.tables import PredictionTable
-from tests import factories, plan_case
+from tests.support import factories, plan_case
 
 pytestmark = pytest.mark.slow
 

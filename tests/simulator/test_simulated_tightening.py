@@ -12,7 +12,7 @@ from coe.report.summarise import summarise
 from coe.simulator.router_run import RouterRun, run_routers
 from coe.types import Audits, Cascade, Plan, Scaling, Scenario, Tier
 from coe.types.records import Answer
-from tests.shared_replica_case import ENSEMBLE, PROFILES, TABLE, plan_of
+from tests.support.shared_replica_case import ENSEMBLE, PROFILES, TABLE, plan_of
 
 pytestmark = pytest.mark.slow
 

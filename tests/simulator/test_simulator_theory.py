@@ -14,8 +14,8 @@ from coe.cost.capacity import expected_batch, service_s
 from coe.simulator import compiled_engine
 from coe.simulator.arrivals import gamma, poisson, stream
 from coe.simulator.network import Network, QueryLoad
-from tests import factories
 from tests.simulator.queueing_case import alike, load, network
+from tests.support import factories
 
 QUERIES = 200_000
 

@@ -23,7 +23,7 @@ from coe.storage import files, parsing
 from coe.types import Cascade, Fleet, Front, Plan, Pool, Prices, Profiles, Workload
 from coe.types.servers import ServerSpeeds
 from coe.utils.plugins import import_path
-from tests import factories
+from tests.support import factories
 
 CASCADE: dict[str, Any] = {
     "kind": "cascade",

@@ -16,7 +16,7 @@ from coe.types import BatchTiming, Cascade, Fleet, FleetNode, ItemHashes, Predic
 from coe.types.access import address
 from coe.types.base import significant
 from coe.types.tables import SPLITS, Outputs, PredictionTable
-from tests import factories
+from tests.support import factories
 
 # --- Gates ---
 

@@ -22,7 +22,7 @@ from coe.scheduler.schedule import schedule
 from coe.serving.app import CascadeArgs, application_on
 from coe.types import Cascade, Plan, Profiles, Tier
 from coe.utils.private_api import BuiltApplication, build_app
-from tests import factories
+from tests.support import factories
 
 VOTERS = ("small", "middle", "other")
 MACHINES = (

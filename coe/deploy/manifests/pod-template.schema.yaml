@@ -2,7 +2,7 @@
 #
 # From Kubernetes 1.34.0 (Apache-2.0), by way of PyPI's kubernetes-validate, v1.34.0-local-strict: fields, types and
 # required fields are theirs, unknown fields are refused. Left out: descriptions, null (we write no field without a value),
-# formats, what is said of merging. Quantities have the pattern of custom resources. Made by tests/kubernetes_schema.py.
+# formats, what is said of merging. Quantities have the pattern of custom resources. Made by tests/support/kubernetes_schema.py.
 $schema: https://json-schema.org/draft/2020-12/schema
 $id: coe:pod-template
 $ref: "#/$defs/PodTemplateSpec"

@@ -16,9 +16,9 @@ from coe.members.predict import predict
 from coe.profiling.hosted import profile_hosted
 from coe.types import ABSTAINED, MISSING_VOTE, ApiPrice, Member, Pool, Prices
 from coe.types.tables import PredictionTable
-from tests import factories
 from tests.gateway.provider_case import running
-from tests.replay_endpoint import ReplayEndpoint
+from tests.support import factories
+from tests.support.replay_endpoint import ReplayEndpoint
 
 ITEMS = 120
 

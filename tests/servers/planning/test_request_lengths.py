@@ -14,8 +14,8 @@ from coe.errors import InvalidInput
 from coe.servers.planning.lengths import length_classes
 from coe.storage import files
 from coe.types import Workload
-from tests import factories
-from tests.published_data import DATA, needs_data
+from tests.support import factories
+from tests.support.published_data import DATA, needs_data
 
 
 @given(st.lists(st.tuples(st.integers(0, 262144), st.integers(0, 16384)), min_size=1, max_size=60))

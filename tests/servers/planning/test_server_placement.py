@@ -23,7 +23,7 @@ from coe.servers.planning.simulation import run_servers
 from coe.simulator.arrivals import poisson, stream
 from coe.types.hardware import FamilyQuota
 from coe.types.servers import ServedModel
-from tests.server_plan_case import project, vllm
+from tests.support.server_plan_case import project, vllm
 
 SHARED = "--max-model-len 4096 --gpu-memory-utilization {memory_share}"
 

@@ -13,8 +13,8 @@ from coe.servers.planning.model_size import from_config
 from coe.servers.planning.queueing import Lengths, finished_s, most_per_s
 from coe.servers.planning.speed import ServerSpeed, fitted, misfit
 from coe.types.servers import SpeedRun
-from tests.published_data import DATA, needs_data
-from tests.server_plan_case import LLAMA_8B, QWEN_4B
+from tests.support.published_data import DATA, needs_data
+from tests.support.server_plan_case import LLAMA_8B, QWEN_4B
 
 MIXTRAL = LLAMA_8B | {"vocab_size": 32000, "num_local_experts": 8, "num_experts_per_tok": 2}
 GPT2 = {"n_embd": 768, "n_layer": 12, "n_head": 12, "vocab_size": 50257}

@@ -14,13 +14,13 @@ from pathlib import Path
 
 import pytest
 
-from tests.resume import name_of
+from tests.support.resume import name_of
 
-DEFERRED_FILE = Path(__file__).with_name("deferred.txt")
+DEFERRED_FILE = Path(__file__).parents[1] / "deferred.txt"
 SLOW_NEEDS = ("long", "serving", "network", "system")
 SLOW_FILE = re.compile(rf"^pytestmark = .*\bmark\.({'|'.join(('slow', *SLOW_NEEDS))})\b", re.MULTILINE)
 OWN_CERTIFICATES = {name: os.environ.get(name) for name in ("SSL_CERT_FILE", "SSL_CERT_DIR")}
-NO_CERTIFICATES = {"SSL_CERT_FILE": "", "SSL_CERT_DIR": str(Path(__file__).parent / "golden")}
+NO_CERTIFICATES = {"SSL_CERT_FILE": "", "SSL_CERT_DIR": str(Path(__file__).parents[1] / "golden")}
 
 _current_markers: set[str] = set()
 

@@ -8,7 +8,7 @@ import numpy as np
 
 from coe.members.base import BatchReply
 from coe.types import ApiPrice, Member, Pool, Prices, Profiles
-from tests import factories
+from tests.support import factories
 
 MODEL = "big-1"
 

@@ -7,8 +7,8 @@ import numpy as np
 from coe.members.base import BatchReply, Runner
 from coe.members.preprocessing import Step, apply_steps
 from coe.types import BatchTiming, Member, Prices, Profiles
-from tests import factories
-from tests.plan_case import place
+from tests.support import factories
+from tests.support.plan_case import place
 
 TABLE = factories.table(n=400)
 CASCADE = factories.cascade(rule="vote", quorum=2)

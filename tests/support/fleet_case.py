@@ -22,9 +22,9 @@ from coe.types import (
     RouterPlacement,
     SolverReport,
 )
-from tests import factories
+from tests.support import factories
 
-ROOT = Path(__file__).parent.parent
+ROOT = Path(__file__).parents[2]
 SNAPSHOT = ROOT / "coe/cost/prices.json"
 SETUP = ClusterSetup(ray_version="2.60.0", python="py311", content="0123456789ab")
 MEMBERS = ("middle", "other", "small", "large")

@@ -1,6 +1,6 @@
 """`make test-release`: run the tests that CI leaves out, and print what has passed on the current content.
 
-    python -m tests.release [TARGET ...]
+    python -m tests.support.release [TARGET ...]
 
 Outcomes are kept in build/release-tests/DIGEST, by the digest of each target's inputs. A second run repeats only what
 has not passed. After a commit, it also repeats the test files whose own inputs have changed.
@@ -19,8 +19,8 @@ from collections.abc import Sequence
 from contextlib import suppress
 from pathlib import Path
 
-from tests.release_inputs import TEST_FILES, Inputs
-from tests.resume import read_outcomes, record_outcome
+from tests.support.release_inputs import TEST_FILES, Inputs
+from tests.support.resume import read_outcomes, record_outcome
 
 TARGETS = tuple(TEST_FILES)
 RESULTS = Path("build/release-tests")

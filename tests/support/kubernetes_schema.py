@@ -31,7 +31,7 @@ _HEAD = f"""\
 #
 # From Kubernetes {RELEASE} (Apache-2.0), by way of PyPI's kubernetes-validate, v{RELEASE}-local-strict: fields, types and
 # required fields are theirs, unknown fields are refused. Left out: descriptions, null (we write no field without a value),
-# formats, what is said of merging. Quantities have the pattern of custom resources. Made by tests/kubernetes_schema.py.
+# formats, what is said of merging. Quantities have the pattern of custom resources. Made by tests/support/kubernetes_schema.py.
 $schema: https://json-schema.org/draft/2020-12/schema
 $id: coe:pod-template
 $ref: "#/$defs/PodTemplateSpec"

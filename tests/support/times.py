@@ -12,7 +12,7 @@ from pathlib import Path
 
 import pytest
 
-from tests.resume import name_of
+from tests.support.resume import name_of
 
 _reported_cpu_s = 0.0
 

@@ -15,8 +15,8 @@ from threading import get_ident
 import pytest
 from numba.core import event
 
-from tests.resume import name_of
-from tests.tiers import is_fast_tier
+from tests.support.resume import name_of
+from tests.support.tiers import is_fast_tier
 
 LIMIT_S = 1.0
 MARGIN = 5

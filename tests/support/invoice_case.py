@@ -7,7 +7,7 @@ from dataclasses import replace
 from coe.scheduler.effort import Effort
 from coe.scheduler.request import SPLIT, PlanRequest, single_model_cascade
 from coe.types import Prices, Profiles
-from tests import factories
+from tests.support import factories
 
 SAMPLE = factories.table().split(SPLIT)
 GPU_ITEM_S = {"T4": 0.004, "L4": 0.003}

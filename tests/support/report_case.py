@@ -31,7 +31,7 @@ from coe.types import (
 )
 from coe.types.records import Answer, BatchRun, Bench, BenchAnswer, NodeSpan, Record
 from coe.types.tables import PredictionTable
-from tests import factories
+from tests.support import factories
 
 EPOCH_S = 1_793_544_000.0  # 2026-11-01 14:40:00 UTC
 START_S, END_S = EPOCH_S + 1000, EPOCH_S + 1010

@@ -16,7 +16,7 @@ from coe.simulator.virtual_clock import run_virtually
 from coe.types import Cascade, Placement
 from coe.types.records import Answer, BatchRun, Record
 from coe.types.tables import PredictionTable
-from tests import factories
+from tests.support import factories
 
 T = TypeVar("T")
 Member = Callable[[Placement, np.ndarray], Awaitable[MemberReply]]

@@ -34,9 +34,9 @@ from coe.cluster.labels import CPU_SHARE_ENV, NODE_TYPE_LABEL, SERVE_ENV
 from coe.deploy import local_cluster
 from coe.deploy.local_cluster import JOINED, OBJECT_STORE_BYTES, free_port
 from coe.deploy.proxy_files import make_proxy_folder, remove_proxy_folder
-from tests.stock_cluster import BUSY_MACHINE, TIMEOUT_S, StockCluster, _kill_all
+from tests.support.stock_cluster import BUSY_MACHINE, TIMEOUT_S, StockCluster, _kill_all
 
-ROOT = Path(__file__).parent.parent
+ROOT = Path(__file__).parents[2]
 RAY = [sys.executable, "-P", str(Path(local_cluster.__file__).with_name("ray_start.py"))]
 HEAD = "head"
 EVENTS = "nodes.jsonl"

@@ -13,7 +13,7 @@ from coe.simulator.month import price_month, rent_steps
 from coe.types import MISSING_VOTE, Plan, Scaling
 from coe.types.loads import LoadCurve, Month, RentSteps
 from coe.types.records import Answer, Audit, Auditing, BatchRun, NodeSpan, Record
-from tests import report_case
+from tests.support import report_case
 
 PLAN = report_case.plan()
 START_S = 1_796_076_000.0  # 2026-11-30 22:00:00 UTC

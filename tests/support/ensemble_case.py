@@ -8,8 +8,8 @@ from typing import NamedTuple
 from coe.cost.capacity import CONTEXT_GIB
 from coe.types import Cascade, Plan, Pool, Prices, Profiles, Tier
 from coe.types.tables import PredictionTable
-from tests import factories
-from tests.plan_case import planned
+from tests.support import factories
+from tests.support.plan_case import planned
 
 GPU_GIB = 16
 

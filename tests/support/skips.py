@@ -38,7 +38,8 @@ def _checked(report: Report) -> Report:
     if os.environ.get("CI") and report.skipped and not hasattr(report, "wasxfail"):
         reason = report.longrepr[2]
         if not any(words in reason for words in ALLOWED):
-            report.outcome, report.longrepr = "failed", f"{reason}\nCI accepts only the skips listed in tests/skips.py"
+            report.outcome = "failed"
+            report.longrepr = f"{reason}\nCI accepts only the skips listed in tests/support/skips.py"
     return report
 
 

@@ -7,7 +7,7 @@ from coe.planner.pins import Pins
 from coe.scheduler.request import SPLIT, PlanRequest
 from coe.types import Cascade, Plan, Pool, Prices, Profiles, Workload
 from coe.types.tables import PredictionTable
-from tests import factories
+from tests.support import factories
 
 
 def place(pool, cascades, table, profiles, prices, workload, name="plan", **options) -> Plan:
