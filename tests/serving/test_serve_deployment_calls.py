@@ -67,7 +67,8 @@ def sign_deployment():
 @pytest.fixture(scope="module")
 def running(ports):
     del ports
-    yield serve.run(sign_deployment().bind(), name="sign", route_prefix=None)
+    # Until some application has had a route, Serve's gRPC proxy fails the health check that `serve.run` waits for.
+    yield serve.run(sign_deployment().bind(), name="sign", route_prefix="/sign")
     serve.delete("sign")
 
 
