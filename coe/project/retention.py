@@ -2,7 +2,8 @@
 
 A query is deleted when it is older than `history_days`, or when the key that asked for it is removed. A file that
 cannot lose single rows goes with its oldest query. The data that `coe.yaml` names always stays, as does every file
-that `coe` did not write.
+that `coe` did not write. A project without a history or `history_days` has chosen no retention, so its exports only
+cause a warning.
 """
 
 from __future__ import annotations
@@ -81,14 +82,14 @@ class PrivateRows:
         steps: list[Callable[[], None]] = [
             partial(delete_expired, self.cache.path("ledger"), now_s),
             self._delete_leftovers,
-            partial(self._expire_history, history_cutoff_s),
             partial(self._expire_last_export, export_cutoff_s),
         ]
         for folder in self._unused_exports():
             is_round = (folder / SETTINGS_FILE).exists()
             steps.append(partial(self._expire_export, folder, history_cutoff_s if is_round else export_cutoff_s))
 
-        for step in (*steps, self._expire_embeddings):
+        # The history goes after the exports, because it shows that they have a retention.
+        for step in (*steps, partial(self._expire_history, history_cutoff_s), self._expire_embeddings):
             try:
                 step()
             except (OSError, CoeError) as error:
@@ -157,12 +158,24 @@ class PrivateRows:
                 oldest_s = min(float(at_s) for _, at_s, *_ in orjson.loads(file.readline())["rows"])
         except (ValueError, LookupError, TypeError):
             oldest_s = path.stat().st_mtime
-        if oldest_s <= cutoff_s:
+        if oldest_s <= cutoff_s and self._has_retention():
             path.unlink()
 
     def _expire_export(self, folder: Path, cutoff_s: float) -> None:
-        if self.oldest_query_s(folder) <= cutoff_s:
+        if self.oldest_query_s(folder) > cutoff_s:
+            return
+
+        if self._has_retention() or (folder / SETTINGS_FILE).exists():
             self.delete_export(folder)
+        elif any(folder.glob("rows.*")):
+            log.warning(
+                "%s still has live queries. To let exports expire, write `history_days: 90` under `service.ledger`",
+                folder,
+            )
+
+    def _has_retention(self) -> bool:
+        has_history = bool(self.limits.history_rows) or self.cache.path(HISTORY_FILE).exists()
+        return has_history or "history_days" in self.limits.model_fields_set
 
     def _expire_embeddings(self) -> None:
         """Delete the embeddings if they are those of a deleted export. Up to 0.9.0, their data was not recorded."""

@@ -30,8 +30,8 @@ ROUND = "sample --recertify"
 WRITES = {ROUND: 70, "sample": 12, "up": 40, "up --rollback": 30, "check": 12}
 """About as many renames and deletions as each command makes."""
 EDITS = {
-    "opt out": partial(edit_settings, section="service", ledger={}),
-    "no history": partial(edit_settings, section="service", ledger={"input_rows": SAMPLE_ROWS}),
+    "opt out": partial(edit_settings, section="service", ledger={"history_days": 90}),
+    "no history": partial(edit_settings, section="service", ledger={"input_rows": SAMPLE_ROWS, "history_days": 90}),
     "history": partial(edit_settings, section="service", ledger=HISTORY),
     "load": partial(edit_settings, section="promise", load="8/s"),
     "guarantee": partial(edit_settings, section="promise", differs="at most 18% from large"),
@@ -194,7 +194,7 @@ class Life(RuleBasedStateMachine):
         assert result.exit_code in (0, CannotCertify.exit_code) or is_refused, result
 
         # An export that was asked for after an opt-out stays until the next command.
-        if verb != "sample" or is_refused or read_settings(clone.folder)["service"]["ledger"]:
+        if verb != "sample" or is_refused or "input_rows" in read_settings(clone.folder)["service"]["ledger"]:
             self._assert_expired(clone.folder)
 
     def _clone(self, who: int) -> Clone:

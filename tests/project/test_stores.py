@@ -156,6 +156,20 @@ def test_an_opt_out_keeps_the_error_budget_the_named_data_and_the_users_files(pr
     assert (rounds.tested_until_s, rounds.released_until_s, rounds.failed_rounds) == (20, 10, 2)
 
 
+@pytest.mark.parametrize("ledger", [{"input_rows": 100}, {}])
+def test_an_export_stays_as_in_0_9_until_the_project_chooses_a_retention(project, caplog, ledger):
+    export = write_export(project, 91)
+
+    write_settings(project.folder, ledger)
+    coe.open(project.folder)
+    assert export.exists()
+    assert "write `history_days: 90` under `service.ledger`" in caplog.text
+
+    write_settings(project.folder, ledger | {"history_days": 90})
+    coe.open(project.folder)
+    assert not export.exists()
+
+
 def test_a_misspelled_key_is_no_opt_out(project, history):
     write_settings(project.folder, ledger={"input_rows": 100, "histroy_rows": 100})
     with pytest.raises(InvalidInput):
