@@ -3,6 +3,7 @@
 from __future__ import annotations
 
 import shutil
+import time
 
 import numpy as np
 import pytest
@@ -14,6 +15,7 @@ from coe.ledger.input_sample import InputFormat, Reservoir, SampledInput
 from coe.project.classifiers.live.incumbent import Incumbent
 from coe.project.classifiers.live.replayed_rows import without_replayed_rows
 from coe.project.classifiers.serve.load_test import _requests
+from coe.project.load.ledger import read_ledger_series
 from coe.project.on_cluster import remember
 from coe.project.opening import kind_of
 from coe.report.sums.ledger_totals import added_up
@@ -86,9 +88,23 @@ def test_sampling_after_nothing_but_a_load_test_succeeds_and_keeps_the_data(proj
     service.send(DATA[:200], is_test=is_marked)
     service.stop()
 
-    assert bool(run(project.folder, "sample").stdout.strip()) != is_marked
+    export = project.folder / run(project.folder, "sample").stdout.strip()
+    assert len(export.read_text().splitlines()) == (0 if is_marked else 200)
     assert "Test traffic cannot certify" in run(project.folder, "sample", "--recertify").text
     assert "rows.csv" in file.read_text()
+
+
+def test_a_load_test_is_the_ledgers_load_only_if_there_were_no_clients(project):
+    def mean_load_per_s(clients):
+        shutil.rmtree(project.cache.path("ledger"), ignore_errors=True)
+        service = VirtualService(project, age_s=time.time() % 3600 + 3 * 3600)
+        service.send(scores(200), 0.025, is_test=True)
+        service.send(scores(clients))
+        service.stop()
+        return np.nanmean(read_ledger_series(project.cache.path("ledger")).values)
+
+    assert mean_load_per_s(clients=0) == pytest.approx(0.025, rel=0.5)
+    assert mean_load_per_s(clients=1) < 0.001
 
 
 def test_bench_marks_its_requests(project):

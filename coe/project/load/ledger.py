@@ -103,15 +103,21 @@ def _store_series(cache: ProjectCache, series: Series) -> None:
 def read_ledger_series(path: Path) -> Series:
     """Return the clients' requests per second in each hour, over all served plans. Rejected requests count too.
 
+    Test traffic counts only until the first request of a client.
+
     Raises:
         InvalidInput: The ledgers cannot be read, or cover fewer than two hours.
     """
     requests: Counter[float] = Counter()
+    all_requests: Counter[float] = Counter()
+    test_requests = 0
     periods: list[Period] = []
     for plan in sorted(plans_in(path)) if path.exists() else ():
         sums = LedgerReader(path, plan).sums()
         for hour in sums.hours:
             requests[hour.start_s // HOUR_S * HOUR_S] += hour.client_requests
+            all_requests[hour.start_s // HOUR_S * HOUR_S] += hour.requests
+            test_requests += hour.test_requests
         periods += [(hour.first_s, hour.last_s) for hour in sums.hours if hour.first_s < hour.last_s]
         periods += [(span.start_s, span.end_s) for span in sums.spans]
 
@@ -127,6 +133,7 @@ def read_ledger_series(path: Path) -> Series:
         )
         raise InvalidInput(Problem(str(path), "must have a ledger that covers at least two hours", remedy=remedy))
 
-    counts = np.array([requests[start_s] for start_s in hours_s.tolist()])
+    counted = requests if all_requests.total() > test_requests else all_requests
+    counts = np.array([counted[start_s] for start_s in hours_s.tolist()])
     rate_per_s = np.where(is_covered, counts / np.maximum(served_s, MIN_SERVED_S), np.nan)
     return Series("ledger", hours_s, rate_per_s, PER_SECOND)

@@ -13,7 +13,7 @@ from pathlib import Path
 from coe.cost.fees import HOSTED_RUNNERS
 from coe.deploy.local_cluster import default_address
 from coe.errors import CoeError, Command, InvalidInput, Problem, Unavailable
-from coe.ledger.input_sample import Reservoir, merge_reservoirs, read_sample_files
+from coe.ledger.input_sample import InputFormat, Reservoir, merge_reservoirs, read_sample_files
 from coe.ledger.reading import readers_by_plan
 from coe.ledger.sums_file import replace_file
 from coe.project.classifiers.kind import Classifiers
@@ -26,7 +26,7 @@ from coe.project.classifiers.live.refutation import serves_cascade_without_alert
 from coe.project.classifiers.live.replayed_rows import without_replayed_rows
 from coe.project.classifiers.live.retraining import retrain
 from coe.project.classifiers.live.sample_shortfall import Shortfall, observed_shortfall
-from coe.project.classifiers.live.sample_table import create_export_folder, last_export, write_sample
+from coe.project.classifiers.live.sample_table import create_export_folder, last_export, private_rows, write_sample
 from coe.project.classifiers.service_record import SharedRecord, shared_record
 from coe.project.classifiers.stages.error_budget import LOOKS_FILE, SAMPLES_FILE, recorded_attempts
 from coe.project.classifiers.stages.inputs import data_settings
@@ -63,7 +63,8 @@ def export_sample(project: ProjectFolder) -> Output:
     try:
         sample = _merged(project, reservoirs)
     except _OnlyTestTraffic:
-        return Output(notes=["nothing was written, because test traffic is not sampled", "next: wait for queries"])
+        notes = ["the file has no rows, because test traffic is not sampled", "next: wait for queries"]
+        return Output(verbatim=str(_write_empty_export(incumbent)), notes=notes)
 
     path, _ = _write_export(incumbent, sample, labels=None)
     replace_file(project.cache.path(LAST_EXPORT), sample.to_bytes())
@@ -272,3 +273,15 @@ def _write_export(incumbent: Incumbent, sample: Reservoir, labels: list[str] | N
     features = incumbent.features
     folder = create_export_folder(project, sample.rows[0].at_s, time.time())
     return write_sample(folder, sample, labels, features, data_settings(project).time)
+
+
+def _write_empty_export(incumbent: Incumbent) -> Path:
+    """Write a data file without rows, for scripts that read an export. It replaces no earlier one."""
+    now_s = time.time()
+    pool = incumbent.pool
+    input_format = InputFormat(pool.input_dtype, pool.input_shape, pool.is_pixels)
+    sample = Reservoir(input_format, max_rows=0, start_s=now_s, expires_s=now_s, restarted_s=0.0, rows=[])
+
+    folder = private_rows(incumbent.project).create_export(now_s, now_s)
+    path, _ = write_sample(folder, sample, None, incumbent.features)
+    return path

@@ -82,6 +82,10 @@ def write_sample(
         return folder / "rows.npz", {}
 
     records = list(_records(folder, sample.rows, input_format, features))
+    if not records:
+        replace_file(folder / "rows.jsonl", b"")
+        return folder / "rows.jsonl", {}
+
     id_column = _unused_name(("item", "item_id"), records[0])
     label_column = _unused_name(("label", "true_label"), records[0])
 
