@@ -198,6 +198,8 @@ class ServiceSettings(FrozenModel):
     """Leave out the files of models outside the plan. If the rows are withheld, also refuse to deploy a saved model
     that holds a table or a secret, instead of warning.
     """
+    shared_pin: bool = False
+    """After a rollback, `coe up` keeps the restored release in every clone. By default, other clones only warn."""
 
     host: str = "127.0.0.1"
     """Address to listen on. `0.0.0.0` requires tokens, and is the default for a cluster with several routers."""

@@ -95,6 +95,7 @@ class History(FrozenModel):
             its success.
         pinned_s: The time of a rollback, after which `coe up` deploys only one release; None if there is no pin.
         pinned_release_s: The `deployed_s` of that release. None stands for the last one.
+        obeys_pin: Whether this folder's `coe up` obeys the pin. Another clone's pin needs `service.shared_pin`.
         undone: The releases that rollbacks have removed, without their files.
         submission: The latest deployment, while its outcome is unknown.
         changed_s: The time of the last change. It increases even if the clocks of two clones differ.
@@ -106,6 +107,7 @@ class History(FrozenModel):
     served: str = ""
     pinned_s: float | None = None
     pinned_release_s: float | None = None
+    obeys_pin: bool = True
     undone: tuple[Release, ...] = ()
     submission: Submission | None = None
     changed_s: float = 0.0
@@ -116,6 +118,11 @@ class History(FrozenModel):
         if self.pinned_s is None or not self.releases:
             return None
         return next((r for r in self.releases if r.deployed_s == self.pinned_release_s), self.releases[-1])
+
+    @property
+    def is_pinned_here(self) -> bool:
+        """Whether this folder's `coe up` deploys the pinned release instead of the project's plan."""
+        return self.pinned is not None and self.obeys_pin
 
     @property
     def used_files(self) -> set[str]:
@@ -163,6 +170,7 @@ class History(FrozenModel):
             served="" if undone else self.served,
             pinned_s=self.pinned_s if release == self.pinned else time.time(),
             pinned_release_s=release.deployed_s,
+            obeys_pin=True,
         )
 
     def without_pin(self) -> History:
@@ -233,6 +241,12 @@ class History(FrozenModel):
         """The effect of the pin and how to end it, or an empty string."""
         if self.pinned_s is None or self.pinned is None:
             return ""
+        if not self.obeys_pin:
+            return (
+                f"Another clone rolled back to release {self.pinned.number} at {formatting.moment(self.pinned_s)}, and "
+                "its `coe up` keeps that release. To keep it in every clone, write `shared_pin: true` under `service`. "
+                f"To end the pin: {self.up_command('--resume')}"
+            )
         return (
             f"Since the rollback of {formatting.moment(self.pinned_s)}, the {'local ' if self.is_local else ''}service "
             f"is pinned to release {self.pinned.number}, so changes to the project's models, data and plan are "
@@ -274,7 +288,7 @@ def pinned_histories(cache: ProjectCache) -> Iterator[History]:
 
 
 def pin_notice(cache: ProjectCache) -> str:
-    """Return the notice that a rollback keeps `coe up` from deploying the project's plan, or an empty string."""
+    """Return the notice of a rollback's pin, or an empty string."""
     return next((history.pin_notice for history in pinned_histories(cache)), "")
 
 

@@ -55,7 +55,25 @@ def with_notes(folder, text):
 # --- Releases and the pin ---------------------------------------------------------------------------------------------
 
 
-def test_a_clone_rolls_back_and_every_other_clone_keeps_the_pin(shop, cluster, clone, caplog):
+def test_another_clone_deploys_despite_a_pin_as_in_0_9_until_it_follows_the_warning(shop, cluster, clone, caplog):
+    release_notes(shop, "bad")
+    up(shop, "--rollback")
+    other = clone(shop)
+
+    assert "write `shared_pin: true` under `service`" in " ".join(up(other).stderr.split())
+    assert "brings back the models of release 2" in caplog.text
+    assert served_notes(cluster) == "bad"
+
+    up(shop)
+    assert served_notes(cluster) is None
+
+    edit(other, service={"shared_pin": True})
+    up(other)
+    assert served_notes(cluster) is None
+
+
+def test_a_clone_rolls_back_and_every_other_clone_keeps_a_shared_pin(shop, cluster, clone, caplog):
+    edit(shop, service={"shared_pin": True})
     cluster.serve_run(with_notes(shop, "good"))
     cluster.serve_run(with_notes(shop, "bad"))
 
@@ -70,6 +88,7 @@ def test_a_clone_rolls_back_and_every_other_clone_keeps_the_pin(shop, cluster, c
 
 
 def test_deleting_the_releases_ends_the_pin_as_in_0_9_but_no_later_one(shop, cluster, clone):
+    edit(shop, service={"shared_pin": True})
     release_notes(shop, "bad")
     up(shop, "--rollback")
 
@@ -124,6 +143,17 @@ def test_a_release_that_ray_serve_deploys_later_is_recorded_only_if_it_runs(shop
     assert (served_notes(cluster), numbers(other)) == ("good", [1, 2])
 
 
+def test_a_failed_first_deployment_leaves_its_serve_config_but_no_release(shop, cluster, clone):
+    other = clone(shop)
+    cluster.start_over()
+    cluster.failure = coe.Unavailable("small does not start")
+
+    assert attempt(other, "up", *ADDRESS).exit_code == 1
+
+    assert "applications:" in (other / ".coe/serve.yaml").read_text()
+    assert numbers(other) == []
+
+
 def test_a_failed_test_query_only_warns_in_serve_run(shop, cluster, monkeypatch):
     monkeypatch.setattr(verification, "faults", lambda *_: {"small": "KeyError: 'age'"})
 
@@ -150,6 +180,7 @@ def test_files_beyond_the_limit_are_named_and_can_come_from_the_project(shop, cl
 
 
 def test_the_cache_restores_the_record_to_a_new_cluster(shop, cluster, clone):
+    edit(shop, service={"shared_pin": True})
     release_notes(shop, "good")
     release_notes(shop, "bad")
     up(shop, "--rollback")
@@ -162,7 +193,7 @@ def test_the_cache_restores_the_record_to_a_new_cluster(shop, cluster, clone):
 
 
 def test_the_store_restores_the_pin_to_a_new_cluster_and_gets_no_model(shop, cluster, clone, tmp_path):
-    edit(shop, service={"ledger": {"parquet": str(tmp_path / "store")}})
+    edit(shop, service={"shared_pin": True, "ledger": {"parquet": str(tmp_path / "store")}})
     release_notes(shop, "good")
     release_notes(shop, "bad")
     up(clone(shop), "--rollback")

@@ -117,10 +117,11 @@ class SharedRecord:
         cache = self._project.cache
         history = read_history(cache, is_local=False)
         results, student_files = collect_results(self._project)
-        record = ServiceRecord(history=history, rounds=read_rounds(cache), results=results)
+        shared = history.model_copy(update={"obeys_pin": False})  # each clone decides this for itself
+        record = ServiceRecord(history=shared, rounds=read_rounds(cache), results=results)
         content = record.model_dump_json().encode()
 
-        if history.pinned is not None:
+        if history.is_pinned_here:
             write_fields(cache.path(LAST_PIN), {"pinned_s": history.pinned_s})
 
         self._share_files(student_files.items())
@@ -150,7 +151,11 @@ class SharedRecord:
 
         # The services of several regions may share a store, but must not roll back to each other's releases.
         is_ours = copy is self._on_head or not history.releases or history.shares_release_with(copy.history)
-        if is_ours and (merged := history.merged(copy.history)) != history:
+        obeys_pin = history.is_pinned_here or self._project.file.service.shared_pin
+        merged = history.merged(copy.history)
+        merged = merged.model_copy(update={"obeys_pin": obeys_pin or merged.pinned is None})
+
+        if is_ours and merged != history:
             if not history.releases and self._has_held_pin(merged):
                 self._notify("warning: .coe/releases was deleted, which ends the service's pin for every clone")
                 merged = merged.without_pin()

@@ -208,10 +208,13 @@ class Deployment:
 
     def _warn_of_rollback(self, history: History) -> None:
         if history.pinned is not None and not self._entrance.ends_pin:
-            self._notify(
-                "warning: this deploys the project's plan, not the release that `coe up --rollback` has pinned. "
+            effect = (
                 f"`{history.up_command()}` returns to release {history.pinned.number} until the pin is ended: "
                 f"{history.up_command('--resume')}"
+            )
+            self._notify(
+                "warning: this deploys the project's plan, not the release that `coe up --rollback` has pinned. "
+                f"{effect if history.obeys_pin else history.pin_notice}"
             )
 
         if self._release is not None and (undone := history.find_undone(self._release)) is not None:

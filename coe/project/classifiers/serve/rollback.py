@@ -40,7 +40,7 @@ def release_to_deploy(
         InvalidInput: There is no such release, or something that it needs is gone or has changed.
     """
     history = read_history(project.cache, is_local=entrance.is_local)
-    if switch == "resume" or (switch is None and history.pinned is None):
+    if switch == "resume" or (switch is None and not history.is_pinned_here):
         yield plan_to_deploy(project, entrance, record, notify), None
         return
 

@@ -10,6 +10,7 @@ import os
 import shlex
 from collections.abc import Iterator, Mapping
 from contextlib import ExitStack
+from typing import Any
 
 from coe.cluster import node_notes
 from coe.cost import machines
@@ -34,7 +35,7 @@ from coe.project.classifiers.serve.this_machine import local_fleet, plan_for_new
 from coe.project.classifiers.service_record import SharedRecord
 from coe.project.deployed_files import has_file_record
 from coe.project.file import FILE
-from coe.project.folder import Notify, locked
+from coe.project.folder import Notify, ProjectFolder, locked
 from coe.project.foreground import find_foreground
 from coe.project.history import pin_notice
 from coe.project.kind import Switch
@@ -206,19 +207,38 @@ def _submit(deployment: Deployment, address: str, where: Where, *, replace: bool
     deployment.begin()
     notify("deploying the models and the router")
     state = service_of(config, address, where, owns_cluster=where != "cluster")
-    try:
-        state = change_to(project, config, state, notify)
-    except Unavailable:
-        if previous is not None and previous.address == address and _is_ready(state):
-            files.write(project.cache.path(STATE), previous)
-        raise
-
-    comment = "".join(f"# {line}\n" for line in [*header(plan).splitlines(), *_portability_notes(args["code"])])
-    files.write_text(project.cache.path(CONFIG), comment + files.to_yaml(config))
+    has_previous = previous is not None and previous.address == address
+    state = _roll_out(project, plan, config, state, notify, has_previous=has_previous)
     forget_packages(project, args["code"])
 
     deployment.finish(name)
     return state
+
+
+def _roll_out(
+    project: ProjectFolder,
+    plan: Plan,
+    config: dict[str, Any],
+    state: RunningService,
+    notify: Notify,
+    *,
+    has_previous: bool,
+) -> RunningService:
+    """Write a Serve config to `.coe` and deploy it. The previous one is restored if its plan keeps serving."""
+    paths = [project.cache.path(name) for name in (CONFIG, STATE)] if has_previous else []
+    backup = {path: path.read_text(encoding="utf-8") for path in paths if path.exists()}
+
+    code = config["applications"][0]["args"]["code"]
+    comment = "".join(f"# {line}\n" for line in [*header(plan).splitlines(), *_portability_notes(code)])
+    files.write_text(project.cache.path(CONFIG), comment + files.to_yaml(config))
+
+    try:
+        return change_to(project, config, state, notify)
+    except Unavailable:
+        if backup and _is_ready(state):
+            for path, text in backup.items():
+                files.write_text(path, text)
+        raise
 
 
 def _identifying_plan(deployment: Deployment) -> Plan:
