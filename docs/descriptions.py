@@ -36,6 +36,7 @@ MODEL_KEYS = {
     "image": "In the long form of a torch model: its keys `resize` to `std`.",
     "preprocessing": "In the long form: `fast` for this model alone. Prefer the top-level key.",
     "tokenization": "In the long form: `pipelined` for this model alone. Prefer the top-level key.",
+    "runner_traits": "In the long form: what a custom runner can do, as in `{device: gpu}`.",
     "resize": "The shorter side of resized images, or `[height, width]`. The image keys also apply to torch.",
     "crop": "The center crop: one side, or `[height, width]`.",
     "interpolation": "`bilinear` (default), `bicubic`, or another filter of Pillow.",

@@ -9,14 +9,6 @@ from coe.types.plan_parts import deployment_api
 HOSTED = "API"
 """The accelerator name in the profiles of hosted models."""
 
-HOSTED_RUNNER = "openai"
-"""The runner of members that may be hosted. Their option ``model`` is their name in the price list."""
-
-DEPLOYMENT_RUNNER = "deployment"
-"""The runner of members that are Ray Serve deployments. They are hosted on their own replicas."""
-
-HOSTED_RUNNERS = (HOSTED_RUNNER, DEPLOYMENT_RUNNER)
-"""The runners whose calls need the user's approval, so that their stored answers are not verified by further calls."""
 
 RAY_SERVE = "Ray Serve"
 """The provider in the price of a deployment."""
@@ -27,8 +19,8 @@ SERVER_HOURS = "server-h"
 
 def hosted_model(member: Member, prices: Prices) -> str | None:
     """Return the member's name among the price list's APIs, or None if it is not listed there."""
-    model = member.options.get("model") if member.runner == HOSTED_RUNNER else None
-    if member.runner == DEPLOYMENT_RUNNER:
+    model = member.options.get("model") if member.traits.is_api else None
+    if member.traits.is_deployment:
         model = deployment_api(member.name)
     return model if any(api.model == model for api in prices.apis) else None
 

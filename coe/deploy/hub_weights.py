@@ -47,7 +47,7 @@ def hub_name(member: Member, folder: Path) -> str:
 def _needs_hub(member: Member, folder: Path) -> bool:
     if (member.weights or "").startswith(_HUB_SCHEME):
         return True
-    if member.runner != "transformers":
+    if not member.traits.loads_hub_model:
         return False
 
     source = Source(member, folder)

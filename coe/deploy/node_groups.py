@@ -324,9 +324,7 @@ def extras(plan: AnyPlan) -> list[str]:
     if isinstance(plan, ServerPlan):
         return []
     members = [plan.pool.member(name) for placement in plan.placements for name in placement.members]
-    runners = {member.runner for member in members}
-    needed = runners & {"sklearn", "lightgbm", "xgboost", "catboost", "onnx", "torch", "transformers"}
-    needed |= {"students"} if "encoder" in runners else set()
+    needed = {member.traits.extra for member in members if member.traits.extra}
     if plan.pool.token_limits and "transformers" not in needed:
         needed.add("students")  # the routers need its `tokenizers`
     needed |= {extra for member in members for extra in extras_of(member, plan.pool)}

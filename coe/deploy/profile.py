@@ -45,7 +45,7 @@ from coe.members.code import fingerprint
 from coe.members.devices.assignment import Device, is_out_of_memory
 from coe.members.devices.local_hardware import cpu_name, listed_gpus, visible_gpus
 from coe.members.predict import answered
-from coe.profiling.estimate import ON_GPU, is_cpu_only, time_batches, waiting
+from coe.profiling.estimate import is_cpu_only, time_batches, waiting
 from coe.profiling.measure import MIN_RUNS, forget_caches, measure
 from coe.profiling.quote import refuse_unlisted
 from coe.profiling.timing_sample import representative
@@ -399,7 +399,7 @@ def measured_on(device: Device | None, member: Member, work: _Measurement, base_
             )
 
         item_s = runner.inner.time_shares()[0] * timings[-1].latency_p50_s / timings[-1].batch_size
-        is_known = member.runner in ON_GPU and runner.inner.variant.engine in ("torch", "compile")
+        is_known = member.traits.is_network and runner.inner.variant.engine in ("torch", "compile")
         timings = tuple(
             t.model_copy(
                 update={
@@ -472,7 +472,7 @@ def _batches(member: Member, pool: Pool, sample: NDArray[Any] | None) -> Callabl
     """A function from batch size to a batch."""
     if sample is not None:
         return lambda size: as_inputs(representative(sample, size), pool)
-    if member.runner == "table" or pool.is_record or pool.is_picture or pool.is_integer:
+    if member.traits.is_recording or pool.is_record or pool.is_picture or pool.is_integer:
         return lambda size: blank_batch(pool, size)
     rng = np.random.default_rng(0)
     return lambda size: rng.random((size, *pool.input_shape), dtype=np.float32)

@@ -54,7 +54,7 @@ def faults(application: str, plan: Plan, row: NDArray[Any], certified: Predictio
             else:
                 for member, probs in zip(members, reply.probs, strict=True):
                     entry = plan.pool.member(member)
-                    if certified is not None and entry.runner == "transformers" and not entry.logged:
+                    if certified is not None and entry.traits.loads_hub_model and not entry.logged:
                         found |= _difference(member, probs, certified, len(plan.pool.labels))
                 found |= reply.model_errors or {}
     return found

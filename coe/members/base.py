@@ -13,7 +13,7 @@ from pathlib import Path
 from coe.errors import model_location
 from coe.members.checked import Checked
 from coe.members.code import check_unchanged, make_importable
-from coe.members.inputs import READ_RECORDS, as_inputs, blank_batch, own_columns, row_numbers, seen_by, text_column_key
+from coe.members.inputs import as_inputs, blank_batch, own_columns, row_numbers, seen_by, text_column_key
 from coe.members.interface import ANY_TEXT, Batch, BatchReply, Runner
 from coe.members.label_scores import SetCodec
 from coe.members.shorthand import REFUSED, refusal
@@ -23,7 +23,6 @@ from coe.utils.plugins import import_path, resolve
 
 __all__ = [
     "ANY_TEXT",
-    "READ_RECORDS",
     "RUNNERS",
     "Batch",
     "BatchReply",

@@ -17,13 +17,11 @@ from pathlib import Path
 from types import ModuleType
 from typing import Any
 
-from coe.cost.fees import DEPLOYMENT_RUNNER
 from coe.errors import InvalidInput, Problem, Stale
 from coe.members.hub.source import Source
 from coe.members.own_modules import OwnModules, modules_under
 from coe.members.remote import forget, is_uri, resolved
 from coe.types import Member
-from coe.types.pool import CHAT_RUNNERS, SERVER_RUNNER
 from coe.utils.plugins import import_path
 
 CHUNK_BYTES = 2**20
@@ -191,7 +189,7 @@ def check_unchanged(member: Member, base_dir: Path) -> None:
 
 def model_files(member: Member) -> list[str]:
     """Return a member's `weights`, with the files of the option ``then`` and of a pickled `preprocess`."""
-    if member.runner == DEPLOYMENT_RUNNER:
+    if member.traits.is_deployment:
         named = (member.options.get("bound"), None if member.model else member.options.get("call"))
         return [str(name) for name in named if name is not None]
 
@@ -230,9 +228,9 @@ def _files(member: Member, base_dir: Path) -> list[Path]:
         paths += [file for path in Source(member, base_dir).companions() for file in _files_at(path, member)]
     if member.runner == "table" and "predictions" in member.options:
         paths.append(resolved(str(member.options["predictions"]), base_dir))
-    if member.runner == SERVER_RUNNER:
+    if member.traits.is_server:
         paths += [file for name in member.options.get("files", ()) for file in _files_at(base_dir / name, member)]
-    if member.runner in CHAT_RUNNERS and member.options.get("items_file"):
+    if member.traits.is_chat and member.options.get("items_file"):
         paths.append(resolved(str(member.options["items_file"]), base_dir))
     modules = [path.partition(":")[0] for path in (member.model, member.runner, member.preprocess or "") if ":" in path]
     if member.runner == "sklearn":

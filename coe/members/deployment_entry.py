@@ -13,7 +13,6 @@ from typing import Any, Self
 
 from pydantic import Field, StrictBool, model_validator
 
-from coe.cost.fees import DEPLOYMENT_RUNNER
 from coe.data.labels import folded
 from coe.errors import InvalidInput, Problem, did_you_mean
 from coe.storage import files
@@ -78,7 +77,7 @@ def with_corrected_reading(member: Member, pool: Pool) -> Member:
 
     Up to release 0.9.0, the number under the first of two classes was read as the probability of the second.
     """
-    if member.runner != DEPLOYMENT_RUNNER or member.score is not None or pool.labels or len(pool.classes) != 2:
+    if not member.traits.is_deployment or member.score is not None or pool.labels or len(pool.classes) != 2:
         return member
 
     options = options_of(member)

@@ -15,12 +15,7 @@ from coe.errors import InvalidInput, Problem, Remedy, model_location
 from coe.members.interface import Batch
 from coe.storage.proposed_keys import ModelKeys
 from coe.types import IntArray, Member, Pool
-from coe.types.pool import IMAGE_FILE_RUNNERS, Column
-
-READ_RECORDS = frozenset({"sklearn", "lightgbm", "xgboost", "catboost", "onnx", "callable", "overlap", "deployment"})
-"""The runners that get a table's rows as records (`coe.data.records`). Custom runners do too."""
-READ_INTEGERS = frozenset({"torch", "onnx", "callable", "deployment"})
-"""The runners that get the integers of an integer pool. The other built-in ones get float32."""
+from coe.types.pool import Column
 
 
 def blank_batch(pool: Pool, size: int) -> Batch:
@@ -95,7 +90,7 @@ def seen_by(member: Member, pool: Pool) -> Pool:
     Raises:
         InvalidInput: The items cannot be converted for the runner.
     """
-    if pool.is_picture and member.runner not in (*IMAGE_FILE_RUNNERS, "deployment") and ":" not in member.runner:
+    if pool.is_picture and not member.traits.reads_image_files:
         rule = f"runner '{member.runner}' needs images of one size, but the images vary in size or have too many pixels"
         remedy = (
             "call the model from a function, which receives a list of Pillow images to resize and crop as in training"
@@ -106,11 +101,11 @@ def seen_by(member: Member, pool: Pool) -> Pool:
         pool = pool.model_copy(update={"columns": tuple(by_name[name] for name in own)})
         if member.runner == "transformers" and len(own) <= 2 and all(c.type == "str" for c in pool.columns):
             return pool if len(own) == 2 else pool.model_copy(update={"input_dtype": "text", "columns": ()})
-    if pool.is_integer and member.runner not in READ_INTEGERS and ":" not in member.runner:
+    if pool.is_integer and not member.traits.reads_integers:
         return pool.model_copy(update={"input_dtype": "float32"})
-    if not pool.is_record or member.runner in READ_RECORDS or member.preprocess or ":" in member.runner:
+    if not pool.is_record or member.traits.reads_records or member.preprocess:
         return pool
-    if member.runner in ("openai", "server"):
+    if member.traits.is_chat:
         return pool.model_copy(update={"input_dtype": "text", "columns": ()})
     if others := [column.name for column in pool.columns if column.type not in ("int64", "float64", "bool")]:
         rule = f"runner '{member.runner}' needs numeric columns, but these are not numeric: {', '.join(others[:8])}"

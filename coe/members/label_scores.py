@@ -16,8 +16,6 @@ from coe.storage.proposed_keys import ModelKeys
 from coe.types import BoolArray, FloatArray, IntArray, Member, Pool, Probabilities
 from coe.types.label_sets import label_margins, label_sets, max_set_size, set_name
 
-RUNNERS = ("transformers", "sklearn", "onnx", "torch", "callable")
-"""The runners that can return a score for each label."""
 ADD_MULTI_LABEL = Remedy("to answer with sets of labels, add ", ModelKeys(multi_label=True), " to its entry")
 
 MIN_SCORE = 1e-30

@@ -25,7 +25,7 @@ def own_classes(member: Member, pool: Pool, base_dir: Path, items: Batch) -> tup
         return tuple(map(spelled, named))
     if member.score is not None:
         return _sides_of_threshold(member)
-    if member.runner in ("openai", "server", "endpoint", "deployment"):
+    if member.traits.is_remote:
         return ()
     if member.runner == "transformers":
         source = Source(member, base_dir)

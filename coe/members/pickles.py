@@ -26,7 +26,6 @@ from pathlib import Path
 from types import ModuleType
 from typing import Any
 
-from coe.cost.fees import DEPLOYMENT_RUNNER
 from coe.errors import InvalidInput, Problem, model_location
 from coe.members.code import imported, imported_module, model_files
 from coe.members.remote import forget, is_uri, resolved
@@ -45,7 +44,7 @@ def is_pickle(name: str) -> bool:
 
 def pickled_files(member: Member) -> list[str]:
     """The files of a member that may run code when they are loaded."""
-    if member.runner == DEPLOYMENT_RUNNER:
+    if member.traits.is_deployment:
         return model_files(member)
     if member.runner not in ("sklearn", "torch", "callable") or member.model or not member.options.get("pickle"):
         return []

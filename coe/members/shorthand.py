@@ -34,7 +34,6 @@ from typing import Any
 
 from pydantic import Field, ValidationError, field_validator
 
-from coe.cost.fees import DEPLOYMENT_RUNNER
 from coe.cost.hosted import ADDRESSES
 from coe.data.labels import in_yaml, spelled
 from coe.errors import InvalidInput, Problem, similar_names
@@ -49,7 +48,7 @@ from coe.members.server_entry import SERVER_KEYS, server_options
 from coe.members.threshold import read_threshold
 from coe.storage.parsing import flow_yaml
 from coe.types import Count, FrozenModel, Member, NotNegative, Positive, PositiveCount
-from coe.types.pool import SERVER_RUNNER, runner_called
+from coe.types.pool import runner_called
 from coe.types.servers import is_served
 
 FORMS = (
@@ -445,7 +444,7 @@ def _served_fields(where: str, form: Mapping[str, Any], folder: Path) -> dict[st
 
     options = {"prompt": PROMPT} | {key: form[key] for key in of_requests if key in form}
     options |= dict(form.get("options") or {}) | of_server
-    return {**{key: form[key] for key in _COMMON_KEYS if key in form}, "runner": SERVER_RUNNER, "options": options}
+    return {**{key: form[key] for key in _COMMON_KEYS if key in form}, "runner": "server", "options": options}
 
 
 def _deployment_fields(where: str, form: Mapping[str, Any], folder: Path) -> dict[str, Any]:
@@ -459,7 +458,7 @@ def _deployment_fields(where: str, form: Mapping[str, Any], folder: Path) -> dic
         _file(f"{where}.call", options["call"], folder, None)
     elif "call" in options:
         fields["model"] = _function(f"{where}.call", options["call"], folder)
-    return {**fields, "runner": DEPLOYMENT_RUNNER, "options": options}
+    return {**fields, "runner": "deployment", "options": options}
 
 
 def _check_variable(where: str, key: object) -> None:

@@ -92,7 +92,7 @@ def class_and_threshold(member: Member, pool: Pool) -> tuple[int, float]:
     given = member.threshold
     assert given is not None
     where = model_location(member.name)
-    if member.runner in ("openai", "server"):
+    if member.traits.is_chat:
         raise InvalidInput(
             Problem(where, "returns no probabilities, so it cannot have a threshold", remedy="remove the key")
         )

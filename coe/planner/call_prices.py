@@ -9,7 +9,7 @@ from functools import cache, partial
 import numpy as np
 
 from coe.cost.calls import CallCosts
-from coe.cost.fees import HOSTED, HOSTED_RUNNER, hosted_model_names
+from coe.cost.fees import HOSTED, hosted_model_names
 from coe.cost.item_work import with_work, work_of_items
 from coe.cost.model import unit_costs
 from coe.cost.sites import call_traffic
@@ -145,7 +145,7 @@ def _missing_api_prices(names: Sequence[str], pool: Pool | None, profiles: Profi
             rule = f"has a profile on {HOSTED}, so it is a hosted model, but its API model name is unknown"
             remedy = "pass the pool file with --pool, or the costs per call with --costs"
             yield Problem(f"profiles: {name}", rule, remedy=remedy)
-        elif members[name].runner == HOSTED_RUNNER:
+        elif members[name].traits.is_api:
             rule = f"has no price, but the hosted model '{name}' needs one"
             remedy = f"add it to {where} under apis: model, provider, price, source, date"
             yield Problem(f"{where}: apis: {members[name].options.get('model')}", rule, remedy=remedy)

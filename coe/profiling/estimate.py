@@ -50,7 +50,7 @@ from coe.profiling.steps import StepTimer, time_host
 from coe.profiling.stopwatch import CallTime, core_speed, time_call
 from coe.profiling.timing_sample import lengths, representative
 from coe.types import Member, Offer, Pool, Prices, Profile, Profiles
-from coe.types.pool import SERVER_RUNNER, STUDENTS
+from coe.types.pool import STUDENTS
 from coe.types.sizes import WorkBySize
 from coe.utils.release import installed_version
 
@@ -66,20 +66,8 @@ COPY_BYTES_PER_S = 4e9
 CORE_FLOPS_PER_S = 5e10
 LOAD_GIB_PER_S = 0.25
 """The assumed speed of a core, and of loading weights, for a model that was never run."""
-ON_GPU = ("torch", "onnx", "transformers")
-"""Runners that use a GPU where there is one."""
-CPU_ONLY = ("sklearn", "lightgbm", "xgboost", "catboost", "endpoint", "openai", "deployment")
 ONNX_ML_NODE = b"\x3a\x0aai.onnx.ml"
 """The serialized `domain` field of a classical ML operator. tf2onnx imports that domain even for graphs without one."""
-LIBRARIES = {
-    "sklearn": ("scikit-learn",),
-    "lightgbm": ("lightgbm",),
-    "xgboost": ("xgboost",),
-    "catboost": ("catboost",),
-    "onnx": ("onnxruntime",),
-    "torch": ("torch",),
-    "transformers": ("transformers", "torch", "onnxruntime", "openvino"),
-}
 
 
 def estimated_profiles(
@@ -206,7 +194,7 @@ def core_times(
 
     for_gpus: also count the operations of a network.
     """
-    started, uses_gpu = time.perf_counter(), member.runner in ON_GPU and not is_cpu_only(member, folder)
+    started, uses_gpu = time.perf_counter(), member.traits.uses_gpu and not is_cpu_only(member, folder)
     with placed_on(CPU):
         runner = make_runner(member, pool, folder)
         if for_gpus and member.logged and runner.inner.is_too_large():
@@ -373,16 +361,16 @@ def is_cpu_only(member: Member, folder: Path) -> bool:
     """True where the runner never uses a GPU. False for functions and runners of your own, which may use one themselves."""
     if str(member.weights).startswith(f"{STUDENTS}/"):
         return member.precision != "float16"  # students have variants of their own for GPUs
-    if member.runner == "onnx" and member.weights:  # trees and other classical models stay on the CPU
+    if member.traits.loads_onnx_graph and member.weights:  # trees and other classical models stay on the CPU
         return ONNX_ML_NODE in resolved(member.weights, folder).read_bytes()
-    if member.runner == SERVER_RUNNER:
+    if member.traits.is_server:
         return server_of(member).gpus == 0
-    return member.runner in CPU_ONLY
+    return member.traits.device == "cpu"
 
 
 def library_versions(member: Member) -> str:
     """The installed versions of the libraries that the member's runner computes with."""
-    return ", ".join(f"{name} {_version(name)}" for name in LIBRARIES.get(member.runner, ()))
+    return ", ".join(f"{name} {_version(name)}" for name in member.traits.libraries)
 
 
 @cache

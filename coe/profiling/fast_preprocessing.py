@@ -94,11 +94,11 @@ def with_fast_steps(times: CoreTimes, modes: ModeTimes) -> CoreTimes:
 
 
 def _steps(member: Member, pool: Pool, folder: Path) -> tuple[Step, ...]:
-    if member.runner == "callable":  # its own step skips large images
+    if member.traits.calls_function:  # its own step skips large images
         return (decode_step(is_fast=member.preprocessing == "fast"),)
 
     with placed_on(CPU), closing(make_runner(member, pool, folder)) as runner:
-        if member.runner == "onnx":  # only the graph knows its layout; other runners need no weights
+        if member.traits.loads_onnx_graph:  # only the graph knows its layout; other runners need no weights
             runner.load()
         return runner.inner.preprocessing()
 

@@ -25,7 +25,7 @@ def _computes_in_int8(member: Member, folder: Path) -> bool:
     """Return whether a model is a quantized student or ONNX file. The user's own code is not inspected."""
     if member.name.removesuffix(FROM_LABELS) in _INT8_STUDENTS:
         return True
-    if member.runner != "onnx" or not member.weights:
+    if not member.traits.loads_onnx_graph or not member.weights:
         return False
 
     path = resolved(member.weights, folder)

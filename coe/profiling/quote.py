@@ -12,7 +12,7 @@ from urllib.parse import urlsplit
 import numpy as np
 from numpy.typing import NDArray
 
-from coe.cost.fees import HOSTED_RUNNER, hosted_model
+from coe.cost.fees import hosted_model
 from coe.cost.tokens import calls_usd
 from coe.errors import InvalidInput, Problem, Unavailable
 from coe.members.base import BatchReply, as_inputs, seen_by
@@ -60,7 +60,7 @@ def quotes(
     return tuple(
         _quote(member, pool, base_dir, prices.api(model), sample, (runs + WARM_UP_RUNS) * sum(sizes))
         for member in pool.members
-        if member.runner == HOSTED_RUNNER and (model := hosted_model(member, prices)) is not None
+        if member.traits.is_api and (model := hosted_model(member, prices)) is not None
     )
 
 
@@ -136,7 +136,7 @@ def refuse_unlisted(pool: Pool, prices: Prices, source: str) -> None:
 def _unlisted(pool: Pool, prices: Prices, source: str) -> Iterator[Problem]:
     for number, member in enumerate(pool.members):
         url = str(member.options.get("base_url", ""))
-        if member.runner == HOSTED_RUNNER and hosted_model(member, prices) is None and not _is_here(url):
+        if member.traits.is_api and hosted_model(member, prices) is None and not _is_here(url):
             rule = f"is not listed under apis in {source}, so every node type would send it requests, and each may be billed"
             remedy = (
                 f"list it in {source} under apis (model, provider, price, source, date; 0 dollars for a "

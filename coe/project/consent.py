@@ -29,7 +29,6 @@ from coe.project.file import ProjectFile
 from coe.project.served_entries import files_fingerprint
 from coe.storage import files
 from coe.types import Member
-from coe.types.pool import SERVER_RUNNER
 from coe.types.servers import is_served
 
 _OF_OTHERS = re.compile(
@@ -106,7 +105,7 @@ def of_members(folder: Path, project: ProjectFile) -> Actions:
     functions = tuple(dict.fromkeys([*(function for found in named.values() for function in found), *map(str, rules)]))
     arguments = [*((m.model, m.runner, sorted(m.options.items())) for m in members if named[m.name]), *rules]
     arguments += [_pickle_digest(name, folder) for member in members for name in pickled_files(member)]
-    servers = [member.options.get("server") for member in members if member.runner == SERVER_RUNNER]
+    servers = [member.options.get("server") for member in members if member.traits.is_server]
     arguments += [fact for server in servers if isinstance(server, Mapping) for fact in _facts(folder, server)]
     keys = []
     for member in members:
@@ -121,13 +120,13 @@ def _pickle_digest(name: str, folder: Path) -> str:
 
 
 def _functions(member: Member) -> Iterator[str]:
-    if member.runner == SERVER_RUNNER and isinstance(server := member.options.get("server"), Mapping):
+    if member.traits.is_server and isinstance(server := member.options.get("server"), Mapping):
         yield _server(member.name, server)
     yield from (f"the pickle {name}" for name in pickled_files(member))
     yield from (path for path in (member.model, member.runner, member.preprocess or "") if ":" in path)
-    if member.runner in ("sklearn", "torch") and not member.model:
+    if (member.traits.loads_estimator or member.traits.loads_torch_module) and not member.model:
         yield from map(str, member.options.get("modules", ()))
-    if member.runner == "sklearn":
+    if member.traits.loads_estimator:
         yield from map(str, member.options.get("trusted", ()))
 
 

@@ -16,7 +16,6 @@ from coe.scheduler.fleet import FleetResult, cheapest_fleet
 from coe.scheduler.request import PlanRequest
 from coe.types import Offer
 
-_GPU_RUNNERS = ("torch", "onnx", "transformers", "callable")
 _LOOSER = (1.1, 1.5)
 """The latency SLOs to propose, as multiples of the lowest latency that was simulated."""
 
@@ -45,7 +44,8 @@ def _missing_timings(request: PlanRequest) -> Iterator[str]:
     must_use_gpu_nodes = len(gpu_offers) == len(offers)
 
     for name in dict.fromkeys(name for cascade in request.cascades for name in cascade.members):
-        if request.pool.member(name).runner not in _GPU_RUNNERS:
+        traits = request.pool.member(name).traits
+        if traits.device == "cpu" or not (traits.uses_gpu or traits.is_user_code):
             continue
 
         untimed = [offer for offer in gpu_offers if request.profiles.find(name, offer.accelerator) is None]

@@ -17,8 +17,6 @@ from coe.types import Member, Offer, Placement, Pool
 
 log = logging.getLogger("coe.member")
 
-RUNNERS_WITHOUT_WARM_UP = frozenset({"table", "openai", "server", "endpoint"})
-"""The runners whose first call is no slower than the others. Some of them would also bill a trial call."""
 
 WARM_SIZES = 64
 """The size up to which every batch size is warmed up on a GPU. Above it, only the largest is."""
@@ -49,8 +47,7 @@ def loaded_on(device: Device | None, member: Member, pool: Pool, base_dir: Path)
         runner = make_runner(member, pool, base_dir)
         runner.load()
 
-    is_own_code = member.runner == "callable" or ":" in member.runner
-    if device is not None and device.gpu and is_own_code and (reason := own_code_problem(device)):
+    if device is not None and device.gpu and member.traits.is_user_code and (reason := own_code_problem(device)):
         raise unusable(member.name, device, reason)
     return runner
 
@@ -62,7 +59,7 @@ def loaded(pool: Pool, placement: Placement, base_dir: str, device: Device | Non
 
     if result := runner.compare():  # this node may have another device, engine or library
         log.info("%s %s", member.name, result)
-    if member.runner not in RUNNERS_WITHOUT_WARM_UP:
+    if member.traits.needs_warm_up:
         _warm_up(runner, pool, placement, device or CPU)
     return runner
 
@@ -72,7 +69,7 @@ def can_time_full_batch(pool: Pool, placement: Placement, device: Device) -> boo
 
     It does for arrays on a GPU. The work for a text, an image file or a decision tree depends on the content.
     """
-    is_warmed_up = pool.member(placement.member).runner not in RUNNERS_WITHOUT_WARM_UP
+    is_warmed_up = pool.member(placement.member).traits.needs_warm_up
     return bool(device.gpu) and pool.is_array and is_warmed_up
 
 

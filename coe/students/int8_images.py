@@ -52,11 +52,11 @@ class Int8Images(Recipe):
     packages = ("onnx", "onnxruntime")
 
     def applies(self, reference: Member, pool: Pool) -> bool:
-        if reference.runner == "transformers":
+        if reference.traits.loads_hub_model:
             return pool.is_picture and not reference.logged
         if reference.preprocess is not None or pool.is_integer:  # the graph would lack these steps
             return False
-        return reference.runner in ("torch", "onnx") and (pool.is_picture or len(pool.input_shape) > 1)
+        return reference.traits.is_network and (pool.is_picture or len(pool.input_shape) > 1)
 
     def train(self, data: TrainingSet, folder: Path) -> None:
         import onnxruntime  # type: ignore[import-untyped,unused-ignore]
@@ -73,13 +73,13 @@ class Int8Images(Recipe):
         reference = data.reference
         items = data.x[:CALIBRATION_IMAGES]
 
-        if reference.runner == "onnx":
+        if reference.traits.loads_onnx_graph:
             shutil.copyfile(resolved(reference.weights or "", data.folder), graph)  # the quantizer writes beside it
             return graph, _graph_inputs(data, items)
 
         from coe.members.hub.engines import Network
 
-        if reference.runner == "torch":
+        if reference.traits.loads_torch_module:
             from coe.members.runners.torch_calls import logits_of
             from coe.members.runners.torch_runner import TorchRunner
 
@@ -98,11 +98,11 @@ class Int8Images(Recipe):
 
     def member_fields(self, reference: Member, pool: Pool, folder: str) -> dict[str, Any]:  # noqa: ARG002
         inherited = {"threshold": reference.threshold, "preprocessing": reference.preprocessing}
-        if reference.runner == "transformers":
+        if reference.traits.loads_hub_model:
             options = {key: value for key, value in reference.options.items() if key in ("classes", "top_label")}
             return {"runner": "transformers", "weights": folder, "options": options, **inherited}
 
-        options = reference.options if reference.runner == "onnx" else reference.image or {}
+        options = reference.options if reference.traits.loads_onnx_graph else reference.image or {}
         return {"runner": "onnx", "weights": f"{folder}/{GRAPH}", "options": options, **inherited}
 
 

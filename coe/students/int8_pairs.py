@@ -15,7 +15,7 @@ GRAPH = "model.onnx"
 
 def is_cross_encoder(member: Member, pool: Pool) -> bool:
     """Return whether a model is a transformer that scores pairs of texts. Such rows are not features of a table."""
-    is_scorer = member.runner == "transformers" and member.score is not None
+    is_scorer = member.traits.loads_hub_model and member.score is not None
     return is_scorer and pool.is_record and seen_by(member, pool).is_record
 
 

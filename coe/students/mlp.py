@@ -118,7 +118,7 @@ class Mlp(Recipe):
     learns_true_labels = True
 
     def applies(self, reference: Member, pool: Pool) -> bool:
-        return is_table(pool) and reference.runner != "table" and not is_cross_encoder(reference, pool)
+        return is_table(pool) and not reference.traits.is_recording and not is_cross_encoder(reference, pool)
 
     def train(self, data: TrainingSet, folder: Path) -> None:
         from coe.members.runners.sklearn_runner import save_estimator

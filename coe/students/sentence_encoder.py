@@ -33,7 +33,7 @@ class SentenceEncoder(EncoderRecipe, PretrainedRecipe):
         return pool.is_text
 
     def is_default(self, reference: Member) -> bool:
-        is_remote = reference.runner in ("openai", "server", "endpoint", "deployment")
+        is_remote = reference.traits.is_remote
         return is_remote or "hypothesis" in reference.options or reference.is_prompted
 
     def write_encoder(self, data: TrainingSet, folder: Path) -> None:  # noqa: ARG002

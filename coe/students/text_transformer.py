@@ -25,7 +25,7 @@ class _TransformerRecipe(EncoderRecipe):
 
     def applies(self, reference: Member, pool: Pool) -> bool:
         has_head = "hypothesis" not in reference.options and not reference.is_prompted
-        return pool.is_text and reference.runner == "transformers" and has_head and not reference.logged
+        return pool.is_text and reference.traits.loads_hub_model and has_head and not reference.logged
 
     def _load_network(self, data: TrainingSet, folder: Path) -> tuple[Any, Any]:
         """The reference's network and tokenizer. The tokenizer is also written into the folder."""

@@ -3,12 +3,13 @@
 from __future__ import annotations
 
 import math
-from typing import Annotated, Any, ClassVar, Literal, Self, get_args
+from typing import Annotated, Any, ClassVar, Literal, Self
 
 from pydantic import BeforeValidator, Field, field_validator, model_validator
 
 from coe.errors import InvalidInput, Problem
 from coe.types.base import ExtendedModel, FrozenModel, Name, PositiveCount, refuse_repeats
+from coe.types.runner_traits import TRAITS, DeclaredTraits, RunnerTraits, traits_of
 from coe.types.secrets import secret_in
 from coe.types.token_limits import TokenLimit
 from coe.types.variants import Engine, Precision
@@ -30,31 +31,13 @@ GATES = f"{STUDENTS}/gates"
 ITEM_PLACEHOLDER = "{item}"
 """The place of the text in a language model's prompt."""
 
-SERVER_RUNNER = "server"
-"""The runner of a language model whose server `coe` starts."""
-CHAT_RUNNERS = ("openai", SERVER_RUNNER)
-"""The runners that send chat completions, and read the class from the reply."""
 
 IntegerDtype = Literal["int64", "int32", "int16", "int8", "uint8"]
 ArrayDtype = Literal["float32", IntegerDtype]
 Preprocessing = Literal["standard", "fast"]
 Tokenization = Literal["inline", "pipelined"]
-IMAGE_FILE_RUNNERS = ("transformers", "callable", "onnx", "torch")
-"""The built-in runners that decode image files."""
 
 ScoreScale = Literal["raw", "sigmoid"]
-SCORING_RUNNERS = (
-    "sklearn",
-    "lightgbm",
-    "xgboost",
-    "catboost",
-    "onnx",
-    "torch",
-    "callable",
-    "transformers",
-    "deployment",
-)
-"""Runners whose models may return one score per item."""
 
 RUNNERS_ALSO_CALLED = {
     "sklearn": ("scikit-learn", "scikit_learn", "scikit", "skops"),
@@ -145,6 +128,7 @@ class Member(ExtendedModel):
         label_outputs: The labels and thresholds of a multi-label model. A project derives them from `multi_label`.
         logged: What a log holds of the model's outputs, if it replaces running the model for the certificate. With
             `answers`, the served model gives no probabilities either. A project derives it from `data.answers`.
+        runner_traits: What a custom runner can do, as in ``{device: gpu}``.
 
     >>> coe.Member(name="trees", runner="onnx", weights="trees.onnx").weights
     'trees.onnx'
@@ -168,6 +152,7 @@ class Member(ExtendedModel):
     tokenization: Tokenization = "inline"
     label_outputs: LabelOutputs | None = None
     logged: Literal["answers", "scores"] | None = None
+    runner_traits: DeclaredTraits | None = None
 
     added: ClassVar[tuple[str, ...]] = (
         "threshold",
@@ -181,13 +166,19 @@ class Member(ExtendedModel):
         "tokenization",
         "label_outputs",
         "logged",
+        "runner_traits",
     )
+
+    @property
+    def traits(self) -> RunnerTraits:
+        """What its runner can do."""
+        return traits_of(self.runner, self.runner_traits)
 
     @property
     def is_prompted(self) -> bool:
         """Whether it is a language model that the runner `transformers` prompts for a class."""
         has_placeholder = ITEM_PLACEHOLDER in str(self.options.get("prompt"))
-        return self.runner == "transformers" and has_placeholder and not self.options.get("head")
+        return self.traits.loads_hub_model and has_placeholder and not self.options.get("head")
 
     @property
     def file_references(self) -> dict[str, Any]:
@@ -197,24 +188,24 @@ class Member(ExtendedModel):
     @property
     def computes_in(self) -> Precision:
         """The effective precision: `precision`, or the one that `options` implies."""
-        return self.precision or (
-            "float16" if self.runner == "transformers" and self.options.get("half") else "float32"
-        )
+        return self.precision or ("float16" if self.traits.loads_hub_model and self.options.get("half") else "float32")
 
     @model_validator(mode="after")
     def _runs_as_asked(self) -> Self:
-        if self.precision is not None and self.runner not in ("torch", "transformers"):
+        if self.runner_traits is not None and not self.traits.is_custom:
+            raise ValueError(f"runner_traits: applies only to custom runners, not to {self.runner}; remove this key")
+        if self.precision is not None and not self.traits.has_precision:
             raise ValueError(
                 f"precision: applies to torch and transformers, not {self.runner}; save the model in that precision instead"
             )
-        engines = {"torch": get_args(Engine), "onnx": ("onnxruntime", "tensorrt")}.get(self.runner, ())
+        engines = self.traits.engines
         if self.engine is not None and self.engine not in engines:
             raise ValueError(f"engine: must be {' or '.join(engines) or 'omitted'} for runner {self.runner}")
         if self.precision == "bfloat16" and (self.engine or self.options.get("engine")) in ("onnxruntime", "tensorrt"):
             raise ValueError("precision: ONNX Runtime does not accept bfloat16 inputs; use float16")
-        if self.image is not None and self.runner != "torch":
+        if self.image is not None and not self.traits.loads_torch_module:
             raise ValueError("image: applies only to torch; an ONNX graph has these keys in `options`")
-        if self.preprocess is not None and (self.runner != "torch" or self.image is not None):
+        if self.preprocess is not None and (not self.traits.loads_torch_module or self.image is not None):
             raise ValueError("preprocess: applies only to torch modules without image keys such as `resize` and `mean`")
         return self
 
@@ -224,8 +215,9 @@ class Member(ExtendedModel):
             raise ValueError("score: says what `threshold` is compared with; add a threshold, or remove this key")
         if self.score != "raw" and _is_outside_unit_interval(self.threshold):
             raise ValueError("threshold: must be a probability above 0 and below 1")
-        if self.score is not None and self.runner not in SCORING_RUNNERS:
-            raise ValueError(f"score: applies to {', '.join(SCORING_RUNNERS)}; call this model from a function")
+        if self.score is not None and not self.traits.can_score:
+            runners = ", ".join(name for name, traits in TRAITS.items() if traits.can_score)
+            raise ValueError(f"score: applies to {runners}; call this model from a function")
         return self
 
     @model_validator(mode="before")
@@ -233,7 +225,7 @@ class Member(ExtendedModel):
     def _imply_raw_score(cls, given: Any) -> Any:
         if not isinstance(given, dict) or given.get("score") or not _is_outside_unit_interval(given.get("threshold")):
             return given
-        can_score = runner_called(str(given.get("runner", "torch"))) in SCORING_RUNNERS
+        can_score = traits_of(runner_called(str(given.get("runner", "torch")))).can_score
         return given | {"score": "raw"} if can_score else given
 
     @field_validator("options")

@@ -3,6 +3,7 @@
 from __future__ import annotations
 
 import json
+from dataclasses import replace
 from pathlib import Path
 from typing import Any
 
@@ -19,6 +20,7 @@ from coe.project.classifiers.stages import timings
 from coe.report.money import usd_range
 from coe.storage import files
 from coe.types import BatchTiming, Member, Pool, Profile, Profiles
+from coe.types.runner_traits import TRAITS
 from coe.types.sizes import WorkBySize
 
 MODELS = """
@@ -164,7 +166,7 @@ def test_given_times_on_a_gpu_count_for_a_function_and_not_for_a_cpu_only_model(
         VCPUS: "estimated",
         GPU: "given",
     }
-    monkeypatch.setattr("coe.profiling.estimate.CPU_ONLY", ("callable",))
+    monkeypatch.setitem(TRAITS, "callable", replace(TRAITS["callable"], device="cpu"))
     opened = project(tmp_path / "trees", more=given)
     assert origins(opened.profiles()) == {CPU: "estimated", VCPUS: "estimated"}
     assert (

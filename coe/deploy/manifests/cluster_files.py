@@ -73,7 +73,6 @@ from coe.storage.files import PortableDumper
 from coe.types import Plan, Scaling
 from coe.types.billing import REPORT_SETTINGS
 from coe.types.hardware import provenance
-from coe.types.pool import SERVER_RUNNER
 from coe.types.quotas import exceeded_limits, family_limits
 from coe.types.servers import AnyPlan
 
@@ -105,8 +104,6 @@ NAMES = (
 _BUCKETS = ("s3://", "gs://")
 DRIVER = max(LEAST_DRIVER.values())
 """The driver for the CUDA that torch, ONNX Runtime and vLLM are built for."""
-RUNNERS_WITH_CUDA = ("torch", "transformers", "onnx")
-"""Runners whose packages include CUDA. LLM servers and other code may need the toolkit in Ray's CUDA image."""
 
 
 @dataclass(frozen=True)
@@ -266,12 +263,12 @@ def _image(plan: AnyPlan, serve: dict[str, Any], setup: ClusterSetup, project: P
 
 def _downloads_weights(plan: AnyPlan, setup: ClusterSetup) -> bool:
     """Return whether the Dockerfile downloads models. LLM servers download their own."""
-    return setup.uses_hub and isinstance(plan, Plan) and any(m.runner == "transformers" for m in plan.pool.members)
+    return setup.uses_hub and isinstance(plan, Plan) and any(m.traits.loads_hub_model for m in plan.pool.members)
 
 
 def _has_servers(plan: AnyPlan) -> bool:
     """Return whether commands start language-model servers on the nodes."""
-    return not isinstance(plan, Plan) or any(member.runner == SERVER_RUNNER for member in plan.pool.members)
+    return not isinstance(plan, Plan) or any(member.traits.is_server for member in plan.pool.members)
 
 
 def _packages_bring_cuda(plan: AnyPlan) -> bool:
@@ -280,7 +277,7 @@ def _packages_bring_cuda(plan: AnyPlan) -> bool:
         return False
 
     on_gpus = [name for p in plan.placements for name in p.members if plan.device(p).accelerators_per_node]
-    return bool(on_gpus) and all(plan.pool.member(name).runner in RUNNERS_WITH_CUDA for name in on_gpus)
+    return bool(on_gpus) and all(plan.pool.member(name).traits.is_network for name in on_gpus)
 
 
 def _needs(plan: AnyPlan, serve: dict[str, Any], project: Path | None) -> Needs:
@@ -292,13 +289,13 @@ def _needs(plan: AnyPlan, serve: dict[str, Any], project: Path | None) -> Needs:
     graphs = ("onnxruntime", "tensorrt")
     return Needs(
         onnx_on_gpu=any(
-            m.runner == "onnx"
+            m.traits.loads_onnx_graph
             or m.engine in graphs
-            or (m.runner == "transformers" and in_onnxruntime(m, project or Path(plan.python_path or ".")))
+            or (m.traits.loads_hub_model and in_onnxruntime(m, project or Path(plan.python_path or ".")))
             for m, gpus in placed
             if gpus
         ),
-        exports=any(m.runner == "torch" and m.engine in graphs for m, _ in placed),
+        exports=any(m.traits.loads_torch_module and m.engine in graphs for m, _ in placed),
         has_servers=_has_servers(plan),
         least_capability=min(_capabilities(plan), default=None),
     )

@@ -41,7 +41,7 @@ def refuse_other_order(
     if meant is None:
         return
     order = [classes[meant[classes.index(name)]] if name in classes else name for name in own]
-    if member.runner in ("torch", "callable", "deployment"):
+    if not member.traits.has_classes_option:
         columns = ", ".join(str(order.index(name)) for name in classes)
         remedy = f"return its columns in the order of the data: [:, [{columns}]]"
         remedy += f"; a single output must be the probability of {classes[1]}" if len(classes) == 2 else ""

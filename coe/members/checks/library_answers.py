@@ -29,7 +29,6 @@ from coe.members.predict import answered
 from coe.types import BoolArray, FloatArray, IntArray, Member, Pool
 from coe.types.notes import Note, with_code
 
-RUNNERS = ("sklearn", "xgboost", "lightgbm", "catboost", "onnx")
 SAMPLE_ROWS = 1000
 MAX_ROUNDED = 0.01
 """The share of the answers that rounding to float32 may change: a value at a split of a tree falls on either side."""

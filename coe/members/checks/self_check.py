@@ -30,7 +30,6 @@ VERSION = 1
 FLOAT32_TOLERANCE = 0.01
 LOW_PRECISION_TOLERANCE = 0.05
 """The change in a probability that counts as rounding, for a model that may compute with 16 or 8 bits."""
-MAY_BE_QUANTIZED = ("onnx", "encoder", "transformers")
 
 DECIMALS = 4
 """Stored probabilities are rounded, so that their last bits rarely change a package and restart its replicas."""
@@ -144,7 +143,7 @@ def stored_origin(path: Path) -> Origin:
 
 def tolerance(member: Member, *, on_gpu: bool) -> float:
     """Return the change in a probability that rounding can explain."""
-    is_low_precision = on_gpu or member.runner in MAY_BE_QUANTIZED or member.precision not in (None, "float32")
+    is_low_precision = on_gpu or member.traits.may_be_quantized or member.precision not in (None, "float32")
     return LOW_PRECISION_TOLERANCE if is_low_precision else FLOAT32_TOLERANCE
 
 

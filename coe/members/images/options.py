@@ -16,7 +16,6 @@ from coe.errors import InvalidInput, Problem, Remedy, model_location
 from coe.members.images.geometry import INTERPOLATIONS, Geometry, Size
 from coe.storage.proposed_keys import ModelKeys
 from coe.types import Member, Pool
-from coe.types.pool import IMAGE_FILE_RUNNERS
 
 GEOMETRY_OPTIONS = ("resize", "crop", "interpolation")
 PIXEL_OPTIONS = ("white", "channels", "mean", "std")
@@ -38,7 +37,7 @@ def states_geometry(member: Member) -> bool:
 
 def with_fast_preprocessing(member: Member) -> Member:
     """Return a model with fast preprocessing, if coe decodes its images."""
-    return member.model_copy(update={"preprocessing": "fast"}) if member.runner in IMAGE_FILE_RUNNERS else member
+    return member.model_copy(update={"preprocessing": "fast"}) if member.traits.decodes_images else member
 
 
 def read_geometry(member: Member, pool: Pool, input_size: Size | None = None) -> Geometry:

@@ -49,7 +49,6 @@ from coe.members.runners.reply_labels import Classes, LabelReader
 from coe.members.runners.reply_parsing import reader
 from coe.members.shorthand import OpenAIOptions
 from coe.types import Member, Pool, Probabilities
-from coe.types.pool import SERVER_RUNNER
 from coe.utils.backoff import Backoff
 
 WORTH_ANOTHER_TRY = TIME_OUTS | {409, 429, 500, 502, 503, 529}
@@ -134,9 +133,7 @@ class OpenAIRunner(Runner):
 
         # Other entries keep `choice`, with which their stored answers were read.
         has_own_rule = not o.model_fields_set.isdisjoint({"extract", "pattern", "normalise", "letters"})
-        if o.extract == "label" or (
-            not has_own_rule and (o.classes or member.logged or member.runner == SERVER_RUNNER)
-        ):
+        if o.extract == "label" or (not has_own_rule and (o.classes or member.logged or member.traits.is_server)):
             return LabelReader(pool.classes, self._words)
 
         try:

@@ -12,7 +12,6 @@ from numpy.typing import NDArray
 
 from coe.cascade.decide import decide
 from coe.cascade.evaluate import route, tier_outputs
-from coe.cost.fees import DEPLOYMENT_RUNNER
 from coe.data.input_tensors import split_into_items
 from coe.data.records import RecordReader
 from coe.errors import InvalidInput, Problem, Unavailable
@@ -55,7 +54,7 @@ class LocalCascade:
     def _close_deployments(self) -> None:
         """Release their connection to Ray, and the hardware of a bound deployment."""
         for name in reversed(list(self._runners)):  # a later one may use the connection of an earlier one
-            if self.plan.pool.member(name).runner == DEPLOYMENT_RUNNER:
+            if self.plan.pool.member(name).traits.is_deployment:
                 self._runners.pop(name).close()
 
     def _parse(self, items: Any) -> list[Batch]:

@@ -184,7 +184,7 @@ class InputsReader:
     def _text_columns(self) -> tuple[str, ...]:
         """The columns of a pair in the order in which a transformer reads them, which need not be the table's."""
         names = tuple(column.name for column in self.pool.columns)
-        orders = (member.columns for member in reversed(self.pool.members) if member.runner == "transformers")
+        orders = (member.columns for member in reversed(self.pool.members) if member.traits.loads_hub_model)
         return next((order for order in orders if set(order) == set(names)), names)
 
     # --- Options ------------------------------------------------------------------------------------------------------

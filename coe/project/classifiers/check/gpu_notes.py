@@ -155,7 +155,7 @@ def _float16_candidates(plan: Plan, times: Mapping[str, CoreTimes], pool: Pool) 
     return [
         name
         for name in on_gpus
-        if pool.member(name).runner in ("torch", "transformers")
+        if pool.member(name).traits.has_precision
         and pool.member(name).precision is None
         and times[name].work is not None
         and times[name].precision == "float32"
@@ -165,4 +165,4 @@ def _float16_candidates(plan: Plan, times: Mapping[str, CoreTimes], pool: Pool) 
 
 def _is_exported_graph(member: Member, times: CoreTimes) -> bool:
     """Return whether a transformer was saved as an ONNX graph, whose precision is fixed."""
-    return member.runner == "transformers" and times.engine != "torch" and "engine" not in member.options
+    return member.traits.loads_hub_model and times.engine != "torch" and "engine" not in member.options

@@ -23,7 +23,6 @@ from coe.storage import files
 from coe.types import Member, Plan, Profiles
 from coe.types.base import significant
 from coe.types.notes import Note
-from coe.types.pool import IMAGE_FILE_RUNNERS
 
 MIN_SAVED_SHARE = 0.2
 """Fast preprocessing is proposed if it saves this share of the preprocessing time."""
@@ -85,7 +84,7 @@ def _propose_fast_preprocessing(plans: Plans, plan: Plan, request: PlanRequest) 
     modes = {
         member.name: _mode_times(plans, member)
         for member in members
-        if member.runner in IMAGE_FILE_RUNNERS and member.preprocessing == "standard"
+        if member.traits.decodes_images and member.preprocessing == "standard"
     }
     if not modes:
         return

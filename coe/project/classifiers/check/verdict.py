@@ -145,7 +145,9 @@ def _notes(
             "`escalate_on: disagreement` needs two cheap models. Add one, or remove the key to use confidence.",
         )
 
-    encoders = [model for model in plan.pool.members if model.runner == "encoder" or "student_head" in model.options]
+    encoders = [
+        model for model in plan.pool.members if model.traits.loads_student_encoder or "student_head" in model.options
+    ]
     yield from stages.inputs.long_row_notes(encoders)
     yield from window_limit_notes(plan)
     yield from certified_length_notes(plan, stages.inputs.rows.x)

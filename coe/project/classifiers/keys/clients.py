@@ -42,7 +42,7 @@ def client_settings(project: ProjectFolder, inputs: Inputs, reference: str) -> C
     settings = ClientSettings(moderation=project.file.moderation)
 
     model = next((member for member in inputs.pool.members if member.name == reference), None)
-    if model is None or model.runner != "transformers":
+    if model is None or not model.traits.loads_hub_model:
         return settings
 
     hypothesis = model.options.get("hypothesis") or None

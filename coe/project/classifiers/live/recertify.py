@@ -10,7 +10,6 @@ from contextlib import contextmanager, suppress
 from dataclasses import replace
 from pathlib import Path
 
-from coe.cost.fees import HOSTED_RUNNERS
 from coe.deploy.local_cluster import default_address
 from coe.errors import CoeError, Command, InvalidInput, Problem, Unavailable
 from coe.ledger.input_sample import InputFormat, Reservoir, merge_reservoirs, read_sample_files
@@ -119,7 +118,7 @@ def _replace_data(incumbent: Incumbent, record: SharedRecord, labels_path: Path 
         return _kept_data(sample, shortfall, path)
 
     former = incumbent.list_data()
-    hosted = [member.name for member in incumbent.pool.members if member.runner in HOSTED_RUNNERS]
+    hosted = [member.name for member in incumbent.pool.members if member.traits.needs_approval]
     paid = (REFERENCE_FILE,) if project.file.reference in hosted else ()
 
     with drafting(project, data_keys(project, sample, path) | columns, shared=paid) as candidate:

@@ -39,7 +39,6 @@ from coe.project.layout import HELD_OUT_FILE, SETTINGS_FILE, TRAINING_FILE
 from coe.report.money import dollars, monthly, monthly_invoice_usd
 from coe.storage import files
 from coe.types import Plan, Tokens
-from coe.types.pool import SERVER_RUNNER
 from coe.types.tables import PredictionTable
 
 MIN_SAMPLE_ROWS = 100
@@ -99,7 +98,7 @@ def _require_known_reference(incumbent: Incumbent) -> None:
 
     project = incumbent.project
     name = project.file.reference
-    if all(member.name != name or member.runner == SERVER_RUNNER for member in incumbent.pool.members):
+    if all(member.name != name or member.traits.is_server for member in incumbent.pool.members):
         rule = f"names another clone's sample, without which a round cannot plan {name}"
         remedy = f"run it in that clone, or copy {project.data_files[0].parent} from there"
         raise InvalidInput(Problem(location(project, "data"), rule, remedy=remedy))

@@ -17,7 +17,6 @@ from numpy.typing import NDArray
 
 from coe.cascade.evaluate import route
 from coe.cascade.rounds import AnsweredRows, is_refuted
-from coe.cost.fees import HOSTED_RUNNER, HOSTED_RUNNERS
 from coe.data.dataset import DataSet
 from coe.errors import Command, InvalidInput, Problem
 from coe.ledger.answered_sample import SETTLING_S
@@ -115,7 +114,7 @@ def answer_sample(store: AnswerHistory, sample: FreshSample) -> tuple[AnsweredRo
     incumbent = store.incumbent
     if (
         not (missing or incumbent.has_rows)
-        and incumbent.pool.member(store.project.file.reference).runner in HOSTED_RUNNERS
+        and incumbent.pool.member(store.project.file.reference).traits.needs_approval
     ):
         missing = rows[:COUNTED_ROWS]
 
@@ -156,7 +155,7 @@ def _ask_reference(incumbent: Incumbent, x: NDArray[Any]) -> PredictionTable:
         raise InvalidInput(Problem("the service", f"{lacking}, and the model is too large to run here", remedy=remedy))
 
     announce(project, f"The service {lacking}, so the model is asked now.")
-    if member.runner == HOSTED_RUNNER:
+    if member.traits.is_api:
         return reference_predictions(project, pool, data, pricing.confirm_requests)
 
     pricing.confirm_requests(pool, len(x))
@@ -204,7 +203,7 @@ def refutes(incumbent: Incumbent, plan: Plan, sample: AnsweredRows) -> bool:
     reference = plan.workload.reference
     cheap = tuple(models.member(name) for name in cascade.members if name != reference)
     sample = sample.rows(sample.answers >= 0)
-    if not cheap or not len(sample) or any(member.runner in HOSTED_RUNNERS for member in cheap):
+    if not cheap or not len(sample) or any(member.traits.needs_approval for member in cheap):
         return False
 
     pool = models.model_copy(update={"members": cheap})

@@ -22,7 +22,7 @@ from coe.errors import InvalidInput, Problem, Unavailable
 from coe.members.base import make_runner
 from coe.members.devices import local_hardware
 from coe.members.predict import REQUESTS
-from coe.profiling.estimate import ON_GPU, one_thread
+from coe.profiling.estimate import one_thread
 from coe.profiling.quote import check_priceable
 from coe.project.classifiers.keys.placement_key import parse_placement
 from coe.project.classifiers.scoring.inputs import ScoreOptions, ScoringProject
@@ -256,8 +256,7 @@ class Backends:
 
     def _local_copies(self, member: Member) -> int:
         """Return one copy per CPU, but only one on a GPU or for the user's code, which may not be thread-safe."""
-        is_user_code = member.runner == "callable" or ":" in member.runner
-        if is_user_code or (self._hardware.accelerators and member.runner in ON_GPU):
+        if member.traits.is_user_code or (self._hardware.accelerators and member.traits.uses_gpu):
             return 1
         return self._hardware.vcpus
 

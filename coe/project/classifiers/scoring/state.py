@@ -17,7 +17,6 @@ from typing import Any
 
 import numpy as np
 
-from coe.cost.fees import HOSTED_RUNNER
 from coe.errors import Unavailable
 from coe.ledger import Ledger
 from coe.members.code import fingerprint
@@ -165,7 +164,7 @@ class JobState:
         for member in pool.members:
             if member.name in self.stores and (job.certificate is None or member.name == job.reference):
                 self.stores[member.name].delete_failed_rows()
-                if member.runner == HOSTED_RUNNER:
+                if member.traits.is_api:
                     self.answers_of(member).delete_abstentions()
 
     def reset_cascade(self) -> None:
@@ -223,7 +222,7 @@ class JobState:
 
     def _answers_fingerprint(self, member: Member) -> str:
         """Return the fingerprint of everything that affects a model's answers."""
-        ignored = TRANSPORT_OPTIONS if member.runner == HOSTED_RUNNER else ()
+        ignored = TRANSPORT_OPTIONS if member.traits.is_api else ()
         options = {name: value for name, value in member.options.items() if name not in ignored}
         return fingerprint(member.model_copy(update={"options": options}), self._project.folder)
 

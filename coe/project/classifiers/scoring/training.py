@@ -15,7 +15,6 @@ from coe.project.cache import digest
 from coe.project.classifiers.scoring.backends import Backends
 from coe.project.classifiers.scoring.pilot import Pilot
 from coe.project.classifiers.stages.distillation import MIN_TRAINING_ROWS, answers_as_labels
-from coe.project.classifiers.stages.hub_models import REMOTE_RUNNERS
 from coe.report.formatting import duration
 from coe.scoring.items import Items
 from coe.scoring.store import Scores
@@ -65,7 +64,7 @@ def train_students(backends: Backends, pilot: Pilot) -> Iterator[Member | str]:
             outputs = score(Items(np.arange(len(rows)), rows, {}))
         return Targets(answers_as_labels(outputs.answers), outputs.probs)
 
-    can_label = reference.runner not in REMOTE_RUNNERS and MAX_SYNTHETIC_SHARE * job.rows >= SYNTHETIC_ROWS
+    can_label = not reference.traits.is_remote and MAX_SYNTHETIC_SHARE * job.rows >= SYNTHETIC_ROWS
     data = TrainingSet.from_outputs(
         reference, pool, project.folder, x, answers, probs, label_rows if can_label else None
     )

@@ -28,7 +28,6 @@ from coe.project.classifiers.serve.sample_origin import choose_origin
 from coe.project.folder import Notify
 from coe.storage import files
 from coe.types import IntArray, Member, Placement, Plan, Pool
-from coe.types.pool import SERVER_RUNNER
 from coe.types.tables import PredictionTable
 
 if TYPE_CHECKING:
@@ -40,9 +39,6 @@ REPEATED_HUB_ROWS = 4
 """Transformers are slow, and a random layer would show on any row."""
 MAX_BYTES = 2 * 2**20
 """The size of a sample's inputs. It has at least one row, however large."""
-
-NOT_LOCAL = ("openai", "endpoint", "table", "deployment")
-"""Runners whose outputs are not computed on the node."""
 
 
 def sample_files(source: Deployable, plan: Plan, notify: Notify) -> Samples:
@@ -86,7 +82,7 @@ def _by_deployment(placements: Sequence[Placement], texts: Mapping[str, str], or
 
 def _can_check_itself(member: Member) -> bool:
     """Return whether a model's replicas get a sample. A server needs a log, since it is slow to start here."""
-    return bool(member.logged) if member.runner == SERVER_RUNNER else member.runner not in NOT_LOCAL
+    return bool(member.logged) if member.traits.is_server else member.traits.is_local
 
 
 def _cached_sample(source: Deployable, pool: Pool, name: str, origin: Origin) -> str:
@@ -163,7 +159,7 @@ def _run_twice(folder: Path, pool: Pool, member: Member, rows: Batch) -> CheckSa
         runner.load()
         try:
             probs, answers = zip(*predict_each(runner.ask, rows), strict=True)
-            repeated = rows[:REPEATED_HUB_ROWS] if member.runner == "transformers" else rows
+            repeated = rows[:REPEATED_HUB_ROWS] if member.traits.loads_hub_model else rows
             repeated_probs = [row_probs for row_probs, _ in predict_each(runner.ask, repeated)]
         except Exception as error:
             raise _ModelError from error

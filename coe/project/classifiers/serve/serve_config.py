@@ -7,7 +7,6 @@ from pathlib import Path
 from typing import TYPE_CHECKING, Any
 from urllib.parse import urlsplit
 
-from coe.cost.fees import DEPLOYMENT_RUNNER, HOSTED_RUNNER
 from coe.deploy.build import serve_config
 from coe.deploy.contents import REQUIREMENTS
 from coe.deploy.deployment_packages import file_references as file_references
@@ -36,7 +35,6 @@ from coe.router.scaling import node_bounds
 from coe.servers.command import Command
 from coe.types import Offer, Plan
 from coe.types.loads import LoadCurve
-from coe.types.pool import SERVER_RUNNER
 
 if TYPE_CHECKING:
     from coe.project.classifiers.project import ClassifierProject
@@ -150,15 +148,15 @@ def write_cluster_files(project: ClassifierProject, folder: Path, trial: Offer |
 def _server_notes(source: Deployable, plan: Plan) -> Iterator[str]:
     """Yield what the nodes need for the plan's language models, and cannot get from the files."""
     for member in plan.pool.members:
-        if member.runner == SERVER_RUNNER and not (source.folder / REQUIREMENTS).is_file():
+        if member.traits.is_server and not (source.folder / REQUIREMENTS).is_file():
             program = Command.read(server_of(member).serve or "").words[0]
             yield f"the nodes need {program} for {member.name}: list its package in the project's {REQUIREMENTS}"
-        runs_in_torch = member.runner == "transformers" and member.name in plan.cascade.members
+        runs_in_torch = member.traits.loads_hub_model and member.name in plan.cascade.members
         if runs_in_torch and (warning := missing_package_warning(Source(member, source.folder))):
             yield warning
-        if member.runner == HOSTED_RUNNER and urlsplit(member.options["base_url"]).hostname in LOOPBACKS:
+        if member.traits.is_api and urlsplit(member.options["base_url"]).hostname in LOOPBACKS:
             yield f"the routers' nodes must reach {member.name} at {member.options['base_url']}, which is local to each"
-        if member.runner == DEPLOYMENT_RUNNER and member.name in plan.cascade.members:
+        if member.traits.is_deployment and member.name in plan.cascade.members:
             name = member.options.get("application")
             what = "node groups for the replicas" if name is None else f"application '{name}'"
             yield f"the files contain no {what} of {member.name}: add yours, since it must run on the same cluster"

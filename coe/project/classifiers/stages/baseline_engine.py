@@ -18,7 +18,7 @@ ENGINE = "torch"
 
 def is_accelerated(member: Member, times: CoreTimes) -> bool:
     """Return whether coe has chosen a faster engine than torch for a model whose times it has measured."""
-    is_chosen_by_coe = member.runner == "transformers" and member.options.get("engine", "fastest") == "fastest"
+    is_chosen_by_coe = member.traits.loads_hub_model and member.options.get("engine", "fastest") == "fastest"
     is_faster = not math.isclose(times.host_share + times.network_share, 1.0)
     return is_chosen_by_coe and is_faster and times.machine != GIVEN_MACHINE
 

@@ -9,7 +9,7 @@ from typing import Any, NamedTuple
 
 from coe.cost import accelerators, machines
 from coe.cost.deployments import planned_timing, replica_capacity, share_of_node, with_capacity
-from coe.cost.fees import DEPLOYMENT_RUNNER, HOSTED, RAY_SERVE
+from coe.cost.fees import HOSTED, RAY_SERVE
 from coe.errors import Command, InvalidInput, Problem
 from coe.members.code import fingerprint
 from coe.members.deployment_entry import REPLICA_KEYS, options_of
@@ -71,7 +71,7 @@ class Deployments:
     @property
     def members(self) -> list[Member]:
         """The models that are deployments."""
-        return [member for member in self._inputs.pool.members if member.runner == DEPLOYMENT_RUNNER]
+        return [member for member in self._inputs.pool.members if member.traits.is_deployment]
 
     # --- Consent ------------------------------------------------------------------------------------------------------
 

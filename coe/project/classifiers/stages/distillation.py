@@ -24,7 +24,6 @@ from coe.members.predict import answered, batch_size
 from coe.project.cache import digest
 from coe.project.classifiers.keys.remedy_lines import guarantee_line
 from coe.project.classifiers.stages.embeddings import delete_other_embeddings, embedding_once
-from coe.project.classifiers.stages.hub_models import REMOTE_RUNNERS
 from coe.project.classifiers.stages.inputs import Inputs, data_settings
 from coe.project.classifiers.stages.logged_reference import LoggedReference
 from coe.project.classifiers.stages.pricing import Pricing
@@ -277,7 +276,7 @@ class Distillation:
             raise InvalidInput(Problem(location(project, "data"), rule, actual, "provide at least 1,000 rows"))
 
         # Recipes may label synthetic rows with the teacher, unless its calls can cost money or hours.
-        is_costly = teacher.runner in REMOTE_RUNNERS or teacher.logged
+        is_costly = teacher.traits.is_remote or teacher.logged
         label_rows = None if is_costly else partial(self._run_teacher, teacher)
         training_set = TrainingSet.from_outputs(teacher, pool, project.folder, x, answers, probs, label_rows)
         training_fingerprint = digest(

@@ -29,10 +29,7 @@ from coe.storage import files
 from coe.types import Member, Pool, Workload
 from coe.types.base import significant
 
-RUNNER = "transformers"
 CLASSES_FILE = "classes.json"
-REMOTE_RUNNERS = ("openai", "server", "endpoint", "deployment")
-"""Runners whose calls may cost money and take no time on this machine. The preflight skips them."""
 WARNING_ROWS = 8
 """The rows on which `compare_or_warn` compares a model, which may take seconds for each."""
 LONG_RUN_S = 20.0
@@ -43,7 +40,7 @@ LIKELY_SAVINGS_BELOW = 0.75
 
 def all_read_image_files(members: Sequence[Member]) -> bool:
     """Return whether all models decode images with their own processors. The option `white` implies arrays instead."""
-    return all(member.runner == RUNNER and "white" not in member.options for member in members)
+    return all(member.traits.loads_hub_model and "white" not in member.options for member in members)
 
 
 def with_extra_classes(pool: Pool, folder: Path, cache: ProjectCache) -> Pool:
@@ -51,7 +48,7 @@ def with_extra_classes(pool: Pool, folder: Path, cache: ProjectCache) -> Pool:
 
     The pool is unchanged if any model's outputs are tied to the data's classes. Hub models then abstain instead.
     """
-    from_hub = [member for member in pool.members if member.runner == RUNNER]
+    from_hub = [member for member in pool.members if member.traits.loads_hub_model]
     if not from_hub or any(_has_fixed_classes(member) for member in pool.members):
         return pool
 
@@ -78,7 +75,8 @@ def with_extra_classes(pool: Pool, folder: Path, cache: ProjectCache) -> Pool:
 
 
 def _has_fixed_classes(member: Member) -> bool:
-    return member.runner not in (RUNNER, "sklearn") or "hypothesis" in member.options or member.is_prompted
+    may_add_classes = member.traits.loads_hub_model or member.traits.loads_estimator
+    return not may_add_classes or "hypothesis" in member.options or member.is_prompted
 
 
 def run_preflight(project: ProjectFolder, pool: Pool, data: DataSet, *, is_resumed: bool = False) -> FirstLook | None:
@@ -87,12 +85,12 @@ def run_preflight(project: ProjectFolder, pool: Pool, data: DataSet, *, is_resum
     Returns:
         The results on the sample, or None if no model is from the Hub or the run is resumed.
     """
-    if all(member.runner != RUNNER for member in pool.members):
+    if not any(member.traits.loads_hub_model for member in pool.members):
         return None
 
-    local = [member for member in pool.members if member.runner not in REMOTE_RUNNERS]
+    local = [member for member in pool.members if not member.traits.is_remote]
     if is_resumed:
-        new = [member for member in local if member.runner == RUNNER and not _record(project, "compared", member)]
+        new = [member for member in local if member.traits.loads_hub_model and not _record(project, "compared", member)]
         _compare(project, pool, new, data, COMPARED_ROWS)
         return None
 
@@ -108,7 +106,7 @@ def compare_or_warn(project: ProjectFolder, pool: Pool, data: DataSet) -> None:
     A difference is only a warning, because earlier releases accepted such projects.
     """
     for member in pool.members:
-        is_users = member.runner == RUNNER and member.name in project.file.models
+        is_users = member.traits.loads_hub_model and member.name in project.file.models
         if is_users and not _is_compared(project, member):
             try:
                 _compare(project, pool, [member], data, WARNING_ROWS)
@@ -148,7 +146,7 @@ def _latest_record(project: ProjectFolder, kind: str, member: Member) -> str:
 
 def _record(project: ProjectFolder, kind: str, member: Member, *, survives_upgrade: bool = False) -> str:
     """Return the stored result of a comparison of this version of a model, or an empty string."""
-    if member.runner != RUNNER:
+    if not member.traits.loads_hub_model:
         return ""
 
     name, inputs = _record_key(project, kind, member)

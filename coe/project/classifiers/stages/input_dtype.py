@@ -76,7 +76,7 @@ def _with_tensors(project: ProjectFolder, settings: Data, rows: DataSet) -> Data
 
 def rounding_notes(settings: Data, pool: Pool, x: NDArray[Any]) -> Iterator[str]:
     """Yield a warning if float32 rounds integers for a model that could take them exactly."""
-    names = [member.name for member in pool.members if member.runner in ("callable", "onnx")]
+    names = [member.name for member in pool.members if member.traits.calls_function or member.traits.loads_onnx_graph]
     if not names or settings.dtype is not None or settings.tensors or x.dtype != np.float32:
         return
 
@@ -104,7 +104,7 @@ def _needs_integers(project: ProjectFolder, x: NDArray[Any]) -> bool:
                 write=lambda path, result: files.write_text(path, json.dumps(result)),
             )
             for member in members
-            if member.runner == "torch"
+            if member.traits.loads_torch_module
         )
     return False
 

@@ -35,7 +35,7 @@ from coe.storage import files
 from coe.storage.proposed_keys import DataKeys
 from coe.types import BEST, Member, Pool
 from coe.types.notes import Note, with_code
-from coe.types.pool import CHAT_RUNNERS, Column
+from coe.types.pool import Column
 from coe.types.tables import PredictionTable
 from coe.types.token_limits import TokenLimit
 
@@ -317,7 +317,7 @@ def _has_opaque_model(project: ProjectFolder) -> bool:
     """Return whether a function or a remote model gets whole rows, of which it may read any column."""
     with suppress(CoeError):  # `Inputs.pool` reports invalid models
         members = [member_from(name, entry, project.folder) for name, entry in project.file.models.items()]
-        return any(member.runner in ("callable", *hub_models.REMOTE_RUNNERS) for member in members)
+        return any(member.traits.calls_function or member.traits.is_remote for member in members)
     return False
 
 
@@ -384,7 +384,7 @@ def _with_logged_reference(project: ProjectFolder, members: Sequence[Member]) ->
     kind = "answers" if isinstance(data_settings(project).answers, str) else "scores"
     if project.file.is_multi_label:
         raise InvalidInput(Problem(where, "does not support `multi_label`", remedy="remove this key"))
-    if reference.runner in CHAT_RUNNERS and kind == "scores":
+    if reference.traits.is_chat and kind == "scores":
         rule = f"must be one column of replies, because {reference.name} returns no probabilities"
         raise InvalidInput(Problem(where, rule, remedy="write `answers: COLUMN`"))
     if reference.score is not None:
@@ -402,7 +402,7 @@ def _as_in_round(member: Member, stored: StoredRound) -> Member:
 
 
 def _with_pipelined_tokenization(member: Member) -> Member:
-    return member.model_copy(update={"tokenization": "pipelined"}) if member.runner == "transformers" else member
+    return member.model_copy(update={"tokenization": "pipelined"}) if member.traits.loads_hub_model else member
 
 
 def _input_dtype(rows: DataSet) -> str:

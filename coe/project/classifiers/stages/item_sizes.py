@@ -15,7 +15,6 @@ from coe.data.lengths import item_lengths
 from coe.members.base import make_runner
 from coe.profiling.size_curves import has_mixed_sizes
 from coe.project.cache import digest
-from coe.project.classifiers.stages import hub_models
 from coe.project.folder import ProjectFolder
 from coe.storage import files
 from coe.types import FrozenModel, Member, Pool
@@ -50,7 +49,7 @@ def item_sizes(
 
     tokens = {}
     for member in pool.members:
-        if member.runner != hub_models.RUNNER or pool.is_picture:
+        if not member.traits.loads_hub_model or pool.is_picture:
             continue
 
         counts = project.cache.get(

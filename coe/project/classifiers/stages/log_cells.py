@@ -20,7 +20,6 @@ from coe.members.hub.classes import class_words
 from coe.members.runners.reply_labels import Classes, LabelReader
 from coe.project.folder import ProjectFolder, location
 from coe.types import BoolArray, Member, Pool, Probabilities
-from coe.types.pool import CHAT_RUNNERS
 
 SUM_TOLERANCE = 0.02
 """Logged scores are often rounded."""
@@ -54,7 +53,7 @@ class LogCells:
         """The remedy for replies that are not read as their class."""
         key = f"models.{self._member.name}"
         words = f'give the model\'s words for each class in {key}, as in `classes: {{CLASS: "Verdict: yes"}}`'
-        if self._member.runner in CHAT_RUNNERS:
+        if self._member.traits.is_chat:
             return f"{words}, or a regular expression, as in `pattern: 'Verdict: (\\w+)'`"
         return words if self._member.is_prompted else "write the names of the classes in the log"
 
@@ -134,7 +133,7 @@ class LogCells:
     @cached_property
     def _words(self) -> list[str] | None:
         member = self._member
-        is_language_model = member.is_prompted or member.runner in CHAT_RUNNERS
+        is_language_model = member.is_prompted or member.traits.is_chat
         return class_words(member.options.get("classes"), self.pool.classes) if is_language_model else None
 
     def _reader(self) -> Callable[[str], Classes]:
@@ -157,7 +156,7 @@ class LogCells:
         return lambda reply: as_name.get(reply) or as_reply(reply)
 
     def _live_reader(self) -> Callable[[str], Classes]:
-        if self._member.runner not in CHAT_RUNNERS:
+        if not self._member.traits.is_chat:
             return LabelReader(self.pool.classes, self._words)
 
         from coe.members.runners.openai_runner import OpenAIRunner  # httpx is slow to import

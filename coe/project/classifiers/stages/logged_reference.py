@@ -9,7 +9,6 @@ from functools import cached_property
 
 import numpy as np
 
-from coe.cost.fees import DEPLOYMENT_RUNNER
 from coe.data.dataset import DataSet, content_hashes
 from coe.data.labels import listed, spelled
 from coe.errors import Command, InvalidInput, Problem, Unavailable
@@ -28,7 +27,6 @@ from coe.project.folder import ProjectFolder, location
 from coe.storage.versioned import read_fields, write_fields
 from coe.types import IntArray, Member, Pool, Probabilities, Tokens
 from coe.types.notes import Note
-from coe.types.pool import SERVER_RUNNER
 from coe.types.tables import PredictionTable
 
 COMPARISON_FILE = "log-comparison.json"
@@ -84,7 +82,7 @@ class LoggedReference:
         Raises:
             InvalidInput: The comparison refutes the log.
         """
-        if self._member.runner == DEPLOYMENT_RUNNER and self.can_call is not None:
+        if self._member.traits.is_deployment and self.can_call is not None:
             is_stored = self.project.cache.is_fresh(COMPARISON_FILE, self._cache_inputs, survives_upgrade=True)
             if not is_stored and not self.can_call(self._member):
                 return LogComparison()  # not stored, so that a later check can compare
@@ -120,7 +118,7 @@ class LoggedReference:
         if reason := self.project.list_data().withheld_reason:
             next_step = f"`{Command('up')}` sends no rows to a cluster to compare them, because {reason}."
         why = "is started only on its GPUs" if self.needs_gpus else "is too large to run here"
-        if self._member.runner == DEPLOYMENT_RUNNER:
+        if self._member.traits.is_deployment:
             why = "was not called"
             next_step = f"To compare them, run `{Command('check', '--yes')}` on its cluster."
         return (
@@ -242,7 +240,7 @@ class LoggedReference:
 
     def _tokens(self, comparison: LogComparison) -> Tokens | None:
         """Return each row's token counts, from those that the model reported for the compared rows."""
-        if not comparison.tokens or self._member.runner == SERVER_RUNNER:
+        if not comparison.tokens or self._member.traits.is_server:
             return None
 
         from coe.members.runners.openai_runner import OpenAIRunner  # httpx is slow to import

@@ -22,7 +22,6 @@ from coe.members.hub.tokenizing import MAX_WINDOWS
 from coe.members.inputs import own_columns
 from coe.members.token_limits import LengthGuard
 from coe.project.cache import digest
-from coe.project.classifiers.stages.hub_models import RUNNER
 from coe.project.file import ProjectFile
 from coe.project.folder import ProjectFolder, location
 from coe.router.certified_length import certified_length, covered_length, skips_early_tiers
@@ -36,7 +35,6 @@ from coe.types.workloads import Payload
 TOKENIZERS = f"{STUDENTS}/tokenizers"
 """The folder of the copies that routers read. Like a learned gate, they are deployed with the project."""
 
-_RUNNERS_WITH_LIMITS = (RUNNER, "encoder")
 _BATCH_ROWS = 256
 
 
@@ -49,13 +47,13 @@ def is_configured(file: ProjectFile) -> bool:
 
 def with_long_texts(member: Member, choice: str) -> Member:
     """Return a transformer with the project's choice as its option, unless it has its own or that is the default."""
-    if member.runner != RUNNER or choice == "truncate":
+    if not member.traits.loads_hub_model or choice == "truncate":
         return member
     return member.model_copy(update={"options": {"long_texts": choice} | member.options})
 
 
 def _choice_of(member: Member) -> str:
-    return str(member.options.get("long_texts") or "truncate") if member.runner == RUNNER else "truncate"
+    return str(member.options.get("long_texts") or "truncate") if member.traits.loads_hub_model else "truncate"
 
 
 def _has_texts(pool: Pool) -> bool:
@@ -74,7 +72,7 @@ def token_limits(project: ProjectFolder, pool: Pool) -> tuple[TokenLimit, ...]:
         InvalidInput: The project has `long_texts`, but no transformer that reads texts.
     """
     choice = project.file.long_texts
-    transformers = [member for member in pool.members if member.runner == RUNNER and _has_texts(pool)]
+    transformers = [member for member in pool.members if member.traits.loads_hub_model and _has_texts(pool)]
     if choice != "truncate" and not transformers:
         rule = "applies only to transformers that read texts, and the project has none"
         raise InvalidInput(Problem(location(project, "long_texts"), rule, choice, "remove it"))
@@ -185,7 +183,7 @@ def long_row_notes(
         rows_name: What the note calls them.
     """
     for member in members:
-        if member.runner not in _RUNNERS_WITH_LIMITS or not _has_texts(pool) or _choice_of(member) == "reject":
+        if not member.traits.has_token_limit or not _has_texts(pool) or _choice_of(member) == "reject":
             continue
 
         count, limit = _cached_count(project, pool, member, rows, rows_fingerprint)

@@ -16,14 +16,11 @@ from coe.members.code import fingerprint
 from coe.members.shorthand import member_from
 from coe.members.trained_columns import trained_columns
 from coe.project.cache import ProjectCache
-from coe.project.classifiers.stages import hub_models
 from coe.project.classifiers.stages.multi_label import own_labels
 from coe.project.file import Data, ProjectFile
 from coe.types import Member
 
 COLUMNS_FILE = "columns.json"
-IMAGE_RUNNERS = (hub_models.RUNNER, "torch", "onnx")
-"""Runners whose models may take images."""
 
 ColumnNames = tuple[str, ...]
 
@@ -59,16 +56,18 @@ def model_inputs(
         )
 
     # Otherwise the models do.
-    runners = {member.runner for member in members}
+    has_hub_model = any(member.traits.loads_hub_model for member in members)
+    has_torch_module = any(member.traits.loads_torch_module for member in members)
+    has_network = any(member.traits.is_network for member in members)
     has_text_model = (ANY_TEXT,) in columns_by_model
     inputs = ModelInputs(
-        takes_text=not named_columns and (hub_models.RUNNER in runners or has_text_model),
-        takes_images=not named_columns and not runners.isdisjoint(IMAGE_RUNNERS) and not has_text_model,
+        takes_text=not named_columns and (has_hub_model or has_text_model),
+        takes_images=not named_columns and has_network and not has_text_model,
         by_name=by_name,
         folder=folder,
         labels=labels,
         logged=logged,
-        keeps_integers=bool(data.tensors) or ("torch" in runners if data.dtype is None else data.dtype != "float32"),
+        keeps_integers=bool(data.tensors) or (has_torch_module if data.dtype is None else data.dtype != "float32"),
     )
     all_name_their_columns = len(named_columns) == len(members)
     read_by = tuple(named_columns) if all_name_their_columns else ()
@@ -88,7 +87,7 @@ def with_text_columns(member: Member, data: Data, is_record: bool) -> Member:
 
     Rows have several columns if they hold a pair of texts, or a text beside other features.
     """
-    if member.runner != hub_models.RUNNER or member.columns or not is_record:
+    if not member.traits.loads_hub_model or member.columns or not is_record:
         return member
     return member.model_copy(update={"columns": tuple(map(spelled, data.text))})
 

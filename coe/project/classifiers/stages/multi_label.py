@@ -13,7 +13,6 @@ import numpy as np
 from coe.data.dataset import DataSet, positions_of
 from coe.data.labels import folded, listed, spelled
 from coe.errors import CoeError, InvalidInput, Problem, did_you_mean, model_location
-from coe.members import label_scores
 from coe.members.hub.classes import config_labels
 from coe.members.hub.source import CONFIG, Source
 from coe.project.classifiers.stages.reference_answers import PREDICTIONS_FILE
@@ -153,7 +152,7 @@ def _model_spellings(rows: DataSet, outputs: Sequence[str]) -> dict[str, str]:
 def _output_names(project: ProjectFolder, member: Member, rows: DataSet) -> tuple[str, ...]:
     """Return the label of each of a model's outputs."""
     where = model_location(member.name)
-    if member.runner not in label_scores.RUNNERS or member.score is not None:
+    if not member.traits.can_multi_label or member.score is not None:
         remedy = "call it from a function that returns one score between 0 and 1 for each label"
         raise InvalidInput(Problem(where, "cannot be used with `multi_label`", member.runner, remedy))
 
@@ -178,9 +177,9 @@ def _output_names(project: ProjectFolder, member: Member, rows: DataSet) -> tupl
 def own_labels(member: Member, folder: Path) -> tuple[str, ...]:
     """Return the labels that a model's entry or its config names."""
     given = member.options.get("classes")
-    if isinstance(given, list | tuple | dict) and member.runner not in ("callable", "torch"):
+    if isinstance(given, list | tuple | dict) and member.traits.has_classes_option:
         return tuple(map(spelled, given))
-    if member.runner != "transformers" or {"head", "hypothesis"} & member.options.keys():
+    if not member.traits.loads_hub_model or {"head", "hypothesis"} & member.options.keys():
         return ()
 
     source = Source(member, folder)

@@ -16,7 +16,6 @@ import numpy as np
 from coe.cost import accelerators
 from coe.cost.capacity import REPLICA_CALL_S, service_s
 from coe.cost.estimate import GIVEN_MACHINE, HOP_S, CoreTimes, extended_to, with_activations, with_steps
-from coe.cost.fees import DEPLOYMENT_RUNNER
 from coe.errors import InvalidInput, Problem, similar_names
 from coe.members.devices import local_hardware
 from coe.profiling.estimate import is_cpu_only, profiles_on
@@ -26,7 +25,6 @@ from coe.project.file import CORE, FILE
 from coe.project.folder import ProjectFolder, location
 from coe.types import BatchTiming, Pool, Profile
 from coe.types.notes import Note
-from coe.types.pool import SERVER_RUNNER
 from coe.types.variants import is_variant_of
 
 MIN_GPU_SPEEDUP = 2.0
@@ -117,7 +115,7 @@ class NodeProfiles:
     def ignored_entry_notes(self) -> Iterator[Note]:
         """Yield a note for each entry of `timings` that is for a GPU that its model cannot use, or that no node has."""
         keys = timing_keys(self.project)  # (model, key), where a key is an accelerator as the user spelled it
-        deployments = {member.name for member in self.pool.members if member.runner == DEPLOYMENT_RUNNER}
+        deployments = {member.name for member in self.pool.members if member.traits.is_deployment}
         keys = {(model, key) for model, key in keys if model not in deployments}
 
         for model, key in sorted(keys):
@@ -199,7 +197,7 @@ class NodeProfiles:
     def _given_profiles(self, fallbacks: Mapping[tuple[str, str], Profile]) -> Iterator[Profile]:
         """Yield the profiles that `timings` gives. Stated latencies take their memory and overhead from `fallbacks`."""
         file = self.project.file
-        servers = {member.name for member in self.pool.members if member.runner in (SERVER_RUNNER, DEPLOYMENT_RUNNER)}
+        servers = {member.name for member in self.pool.members if member.traits.has_own_timer}
         if any(profile.member not in servers for profile in imported_profiles(self.project)):
             yield from self._applicable_imports()
 

@@ -19,7 +19,6 @@ from typing import Any
 import numpy as np
 from numpy.typing import NDArray
 
-from coe.cost.fees import HOSTED_RUNNERS
 from coe.data.dataset import DataSet
 from coe.data.images import has_16_bits
 from coe.data.records import as_dicts
@@ -144,7 +143,7 @@ class Predictions:
                 "model may go unnoticed. Turn off dropout and sampling, or fix the seed.",
             )
 
-        from_hub = [member.name for member in pool.members if member.runner == hub_models.RUNNER]
+        from_hub = [member.name for member in pool.members if member.traits.loads_hub_model]
         if from_hub and data.is_picture and any(map(has_16_bits, first_rows[:, 0])):
             yield Note(
                 "images_clipped",
@@ -300,7 +299,7 @@ class Predictions:
         """
         if member == self._students.teacher:
             return False  # its stage supplies them again, and a logged model may be too large to run here
-        return member.runner in HOSTED_RUNNERS or self._recheck(member, cached) == "random"
+        return member.traits.needs_approval or self._recheck(member, cached) == "random"
 
     # --- Verifying the cache ------------------------------------------------------------------------------------------
 
@@ -333,7 +332,7 @@ class Predictions:
 
     def _needs_verification(self, member: Member) -> bool:
         # `reference_predictions` verifies the teacher.
-        if member.runner in HOSTED_RUNNERS or member == self._students.teacher:
+        if member.traits.needs_approval or member == self._students.teacher:
             return False
         if not is_self_contained(member):
             return True
@@ -398,7 +397,7 @@ class Predictions:
         comparisons = [
             partial(compare, member)
             for member in self._inputs.pool.members
-            if member.runner in library_answers.RUNNERS and data.x.ndim == 2 and not pool.labels
+            if member.traits.has_library_answers and data.x.ndim == 2 and not pool.labels
         ]
         warnings = [warning for of_model in gathered(*comparisons) for warning in of_model]
         self._last_comparison = (fingerprints, warnings)
@@ -407,7 +406,7 @@ class Predictions:
 
 def _changed_model_message(member: Member) -> str:
     message = f"The outputs of {member.name} no longer match its cached predictions, so it is run again."
-    if member.runner == "callable" and not member.weights:
+    if member.traits.calls_function and not member.weights:
         message += " List the files that it reads in `weights`."
     return message
 

@@ -9,7 +9,6 @@ from datetime import date
 from typing import Any
 
 from coe.cost import accelerators
-from coe.cost.fees import DEPLOYMENT_RUNNER, HOSTED_RUNNER
 from coe.cost.hosted import listed_price, no_price, refuse_half_price
 from coe.cost.machines import with_reference_cpu
 from coe.cost.own_machines import GpuGroup
@@ -28,7 +27,6 @@ from coe.project.quantities import per_second
 from coe.storage import files
 from coe.types import ApiPrice, Member, Pool, Prices, Profiles
 from coe.types.hardware import OWN_API_PRICE, RunningServers
-from coe.types.pool import SERVER_RUNNER
 from coe.types.variants import is_variant_of
 
 PROFILES_FILE = "profiles.yaml"
@@ -113,7 +111,7 @@ class Pricing:
             InvalidInput: The requests cost money or go to a running application, and were not approved.
         """
         for member in pool.members:
-            if member.runner == DEPLOYMENT_RUNNER:
+            if member.traits.is_deployment:
                 self.deployments.require_approval(member)
 
         project = self._project
@@ -133,7 +131,7 @@ class Pricing:
 
     def is_server_on_gpus(self, member: Member) -> bool:
         """Return whether a model is a server that needs GPUs, or takes them because the instance types have some."""
-        if member.runner != SERVER_RUNNER:
+        if not member.traits.is_server:
             return False
 
         gpus = server_of(member).gpus
@@ -167,7 +165,7 @@ class Pricing:
 def hosted_prices(project: ProjectFolder, pool: Pool) -> tuple[ApiPrice, ...]:
     """Return the price of every hosted model of `coe.yaml`."""
     members = [pool.member(name) for name in project.file.models]
-    return tuple(_hosted_price(project, member) for member in members if member.runner == HOSTED_RUNNER)
+    return tuple(_hosted_price(project, member) for member in members if member.traits.is_api)
 
 
 def _hosted_price(project: ProjectFolder, member: Member) -> ApiPrice:

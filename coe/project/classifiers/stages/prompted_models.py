@@ -52,7 +52,7 @@ def reply_warnings(project: ProjectFolder, pool: Pool, x: Batch) -> list[Note]:
 
 def quantization_warnings(project: ProjectFolder, pool: Pool) -> Iterator[str]:
     """Yield a warning for each quantized checkpoint that torch runs."""
-    members = (member for member in pool.members if member.runner == "transformers")
+    members = (member for member in pool.members if member.traits.loads_hub_model)
     yield from filter(None, (quantization_warning(Source(member, project.folder)) for member in members))
 
 

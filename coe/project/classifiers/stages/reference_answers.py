@@ -9,7 +9,6 @@ from typing import Any
 
 import numpy as np
 
-from coe.cost.fees import HOSTED_RUNNER, HOSTED_RUNNERS
 from coe.data.dataset import DataSet, content_hashes
 from coe.members.checks.staleness import asked_again, without_rounding_changes
 from coe.members.code import fingerprint
@@ -65,7 +64,7 @@ def reference_predictions(
         hub_models.compare_or_warn(project, pool, rows)
 
     # A hosted model's answers are paid for, so they are stored after each chunk.
-    chunk_size = REQUESTS if member.runner == HOSTED_RUNNER else max(1, len(new_rows))
+    chunk_size = REQUESTS if member.traits.is_api else max(1, len(new_rows))
     with_file_ids = replace(distinct, items=rows.items[first_of_kind])  # errors name a row as the file does
     for start in range(0, len(new_rows), chunk_size):
         chunk = with_file_ids.rows(new_rows[start : start + chunk_size])
@@ -99,12 +98,12 @@ def reference_predictions(
 def _load_valid(project: ProjectFolder, pool: Pool, rows: DataSet, inputs: Fingerprints) -> PredictionTable | None:
     """Return the cached predictions that the model would still make, keyed by content, or None if there are none."""
     (member,) = pool.members
-    is_hosted = member.runner in HOSTED_RUNNERS
+    is_hosted = member.traits.needs_approval
 
     table = None
     if project.cache.is_fresh(REFERENCE_FILE, inputs, survives_upgrade=True):
         table = files.read_predictions(project.cache.path(REFERENCE_FILE))
-    elif member.runner == HOSTED_RUNNER:
+    elif member.traits.is_api:
         table = _load_from_all_predictions(project.cache, pool, inputs["model"])
     if table is None:
         return None

@@ -20,7 +20,6 @@ from typing import Any
 import numpy as np
 from numpy.typing import NDArray
 
-from coe.cost.fees import HOSTED_RUNNER
 from coe.data.dataset import DataSet
 from coe.errors import CoeError
 from coe.members.checks.staleness import asked_again
@@ -78,7 +77,7 @@ class RowOutputs(OutputStore):
 
     def add(self, x: NDArray[Any], answers: IntArray, probs: Probabilities) -> None:
         """Store the outputs for some rows, now or with later ones."""
-        if self._member.runner == HOSTED_RUNNER:
+        if self._member.traits.is_api:
             return
 
         is_answered = answers != MISSING_VOTE

@@ -6,20 +6,14 @@ import functools
 import os
 import sys
 
-from coe.members.checks import library_answers
 from coe.project.cache import digest
-from coe.project.classifiers.stages import hub_models
 from coe.types import Member
-
-SELF_CONTAINED_RUNNERS = (*library_answers.RUNNERS, hub_models.RUNNER, "encoder", "overlap", "table", "server")
-"""Runners that read only files that their fingerprint covers, unless an option lets them run code. A server counts as
-one, because it takes minutes to start."""
 
 
 def is_self_contained(member: Member) -> bool:
     """Return whether a model's fingerprint covers everything that it reads."""
     runs_code = member.options.get("trusted") or member.options.get("pickle")
-    return member.runner in SELF_CONTAINED_RUNNERS and not runs_code
+    return member.traits.is_self_contained and not runs_code
 
 
 @functools.cache

@@ -45,7 +45,6 @@ from coe.servers.planning.speed import ERROR_FACTORS
 from coe.storage import files
 from coe.types import BatchTiming, IntArray, Member, Profile
 from coe.types.notes import Note
-from coe.types.pool import SERVER_RUNNER
 from coe.types.servers import ServedModel, TimedServer
 
 SAMPLE_ROWS = 1000
@@ -143,7 +142,7 @@ class ServerProfiles:
     @property
     def _timed(self) -> tuple[TimedServer, ...]:
         project = self.project
-        servers = (member for member in self.students.pool.members if member.runner == SERVER_RUNNER)
+        servers = (member for member in self.students.pool.members if member.traits.is_server)
         entries = {member.name: server_of(member) for member in servers}
         imported = imported_servers(project, entries) if names_server_speeds(project) else ()
         return (*measured_servers(project, entries), *imported)

@@ -16,11 +16,10 @@ from coe.members.base import as_inputs, make_runner
 from coe.members.code import fingerprint
 from coe.members.devices.assignment import CPU, placed_on
 from coe.members.devices.local_hardware import listed_gpus
-from coe.profiling.estimate import ON_GPU, is_cpu_only, one_thread
+from coe.profiling.estimate import is_cpu_only, one_thread
 from coe.profiling.stopwatch import time_call
 from coe.profiling.timing_sample import representative, sample_fingerprint
 from coe.project.classifiers.keys.timings_key import imported_profiles, stated_timings, timing_keys
-from coe.project.classifiers.stages.hub_models import REMOTE_RUNNERS
 from coe.project.classifiers.stages.inputs import Inputs
 from coe.project.classifiers.stages.pricing import Pricing
 from coe.project.file import CORE
@@ -127,7 +126,7 @@ class StudentChoice:
     @cached_property
     def _reference_row_s(self) -> float:
         """The reference model's time for a row, as seconds of one core. A remote or logged one counts as expensive."""
-        if self.teacher.runner in REMOTE_RUNNERS or self.teacher.logged:
+        if self.teacher.traits.is_remote or self.teacher.logged:
             return math.inf
         if given_s := self._given_row_s():
             return min(given_s)
@@ -164,5 +163,5 @@ class StudentChoice:
             row_s = time_call(partial(runner.ask, rows)).total_s / len(rows)
 
         # A function chooses its own device.
-        is_opaque = self.teacher.runner not in ON_GPU and not is_cpu_only(self.teacher, folder)
+        is_opaque = not self.teacher.traits.uses_gpu and not is_cpu_only(self.teacher, folder)
         return GPU_SPEEDUP * row_s if is_opaque and listed_gpus() else row_s

@@ -18,13 +18,13 @@ from numpy.typing import NDArray
 from coe.cascade.certify import CERTIFICATION_SPLIT
 from coe.cost import accelerators
 from coe.cost.estimate import GIVEN_MACHINE, CoreTimes
-from coe.cost.fees import DEPLOYMENT_RUNNER, HOSTED, HOSTED_RUNNER, hosted_model
+from coe.cost.fees import HOSTED, hosted_model
 from coe.cost.machines import HERE, is_here
 from coe.data.lengths import item_lengths
 from coe.errors import CoeError, InvalidInput, Problem
 from coe.members.code import fingerprint
 from coe.members.devices import local_hardware
-from coe.profiling.estimate import ON_GPU, core_times, library_versions, with_size_curves
+from coe.profiling.estimate import core_times, library_versions, with_size_curves
 from coe.profiling.hosted import BATCH_SIZES, profile_hosted
 from coe.profiling.int8 import uses_vnni
 from coe.profiling.quote import MIN_RUNS, WARM_UP_RUNS
@@ -54,7 +54,6 @@ from coe.storage import files
 from coe.students.training import text_encoder_recipe
 from coe.types import Member, Offer, Pool, Profile, Profiles
 from coe.types.observations import ObservedTiming
-from coe.types.pool import SERVER_RUNNER
 
 TIMED_REQUESTS = (MIN_RUNS + WARM_UP_RUNS) * sum(BATCH_SIZES)
 """The number of requests that timing a hosted model takes."""
@@ -89,9 +88,9 @@ class CpuTimer:
         """
         has_gpus = bool(hardware.real_gpus)
         times = {
-            member.name: self.time_model(member, versions[member.name], for_gpus=has_gpus and member.runner in ON_GPU)
+            member.name: self.time_model(member, versions[member.name], for_gpus=has_gpus and member.traits.uses_gpu)
             for member in self.pool.members
-            if hosted_model(member, hardware.prices) is None and member.runner != SERVER_RUNNER
+            if hosted_model(member, hardware.prices) is None and not member.traits.is_server
         }
 
         # The other models may have been timed by an earlier release, and new costs would start a new search.
@@ -276,7 +275,7 @@ class Timings:
 
     def baseline_profiles(self) -> Profiles | None:
         """Return the profiles of the models as their owner runs them, or None if coe serves all of them that way."""
-        if all(member.runner != "transformers" for member in self._students.pool.members):
+        if not any(member.traits.loads_hub_model for member in self._students.pool.members):
             return None
 
         profiles = self.profiles()
@@ -328,7 +327,7 @@ class Timings:
 
     def servers(self) -> list[ServerProfiles]:
         """Return the source of the profiles of each model whose server `coe` starts."""
-        members = (member for member in self._students.pool.members if member.runner == SERVER_RUNNER)
+        members = (member for member in self._students.pool.members if member.traits.is_server)
         return [ServerProfiles(self._project, m, self._pricing, self._students, self._predictions) for m in members]
 
     def node_profiles(self) -> NodeProfiles:
@@ -399,7 +398,7 @@ class Timings:
         """Return the hosted models' profiles. Those not in `measured` are timed, if the user approves the cost."""
         pool = self._students.pool
         prices = self._pricing.prices
-        hosted = [member for member in pool.members if member.runner == HOSTED_RUNNER and hosted_model(member, prices)]
+        hosted = [member for member in pool.members if member.traits.is_api and hosted_model(member, prices)]
         profiles = {profile.member: profile for profile in measured if profile.accelerator == HOSTED}
 
         untimed = tuple(member for member in hosted if member.name not in profiles)
@@ -461,7 +460,7 @@ class Timings:
             return packages(project, "cluster", references, lambda _: None).get(member.name)
 
         pool = self._students.pool
-        on_nodes = tuple(member for member in pool.members if member.runner not in (SERVER_RUNNER, DEPLOYMENT_RUNNER))
+        on_nodes = tuple(member for member in pool.members if not member.traits.has_own_timer)
         profiles = profile_members(
             pool.model_copy(update={"members": on_nodes}),
             project.folder,

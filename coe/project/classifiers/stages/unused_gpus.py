@@ -15,7 +15,6 @@ from coe.cost.own_machines import GpuGroup
 from coe.errors import Command
 from coe.members.devices import local_hardware
 from coe.planner.packing import planned_gpus
-from coe.profiling.estimate import ON_GPU
 from coe.types import Member, Offer, Plan, Profiles
 from coe.types.notes import Note
 from coe.types.variants import Variant
@@ -23,7 +22,8 @@ from coe.types.variants import Variant
 
 def can_estimate(member: Member, gpu: str) -> bool:
     """Return whether a model's speed on a GPU type can be estimated without running it there."""
-    return member.runner in (*ON_GPU, "server") and accelerators.has_datasheet_rates(gpu) and _is_supported(member, gpu)
+    is_estimated = member.traits.uses_gpu or member.traits.is_server
+    return is_estimated and accelerators.has_datasheet_rates(gpu) and _is_supported(member, gpu)
 
 
 def _is_supported(member: Member, gpu: str) -> bool:
