@@ -17,23 +17,31 @@ plugins:
   - redirects:
       redirect_maps:                # page names of earlier releases
         agents.md: llm-routing.md
-        beside-others.md: litellm-vllm-ollama.md
+        beside-others.md: gateway-apis.md
         bill.md: cost-reports.md
         clients.md: http-grpc-apis.md
-        does-it-pay.md: estimate-savings.md
+        clusters.md: deploy.md
+        does-it-pay.md: manual/savings.md
+        estimate-savings.md: manual/savings.md
         failures.md: high-availability.md
         finance.md: cost-allocation.md
         how-it-decides.md: accuracy-guarantee.md
         hub.md: hugging-face.md
+        kubernetes.md: cluster-files.md
+        litellm-vllm-ollama.md: gateway-apis.md
+        load-files.md: load.md
         one-address.md: llm-routing.md
         one-machine.md: on-premises.md
         own-hardware.md: on-premises.md
         own-servers.md: self-hosted-llms.md
         plan.md: cost-model.md
+        rollback.md: updates.md
         running.md: deploy.md
         scale.md: autoscaling.md
+        scoring-jobs.md: score.md
         self-hosted-planning.md: self-hosted-llms.md
         server-plans.md: self-hosted-llms.md
+        student-recipes.md: distillation.md
         students.md: distillation.md
   - mkdocstrings:
       handlers:
@@ -60,26 +68,44 @@ markdown_extensions:
 validation: {links: {anchors: warn}}
 nav:
   - coe: README.md
+  - quickstart.md
   - Manual:
-      - quickstart.md
-      - estimate-savings.md
-      - first-cascade.md
-      - distillation.md
-      - accuracy-guarantee.md
-      - placement.md
-      - load.md
-      - deploy.md
-      - monitoring.md
-      - cost-reports.md
-      - replanning.md
-      - score.md
-      - gateway.md
+      - manual/serve.md
+      - manual/savings.md
+      - manual/models.md
+      - manual/router.md
+      - manual/placement.md
+      - manual/deploy.md
+      - manual/bill.md
+  - Guides:
+      - Models:
+          - first-cascade.md
+          - distillation.md
+          - retraining.md
+          - pytorch.md
+          - serve-deployments.md
+          - accuracy-guarantee.md
+      - Hardware:
+          - gpus.md
+          - load.md
+          - autoscaling.md
+          - cluster-files.md
+          - on-premises.md
+          - edge.md
+      - Operations:
+          - deploy.md
+          - updates.md
+          - monitoring.md
+          - cost-reports.md
+          - replanning.md
+          - high-availability.md
+          - security.md
+          - troubleshooting.md
   - Reference:
       - Interfaces:
           - reference.md
+          - placement.md
           - python-api.md
-          - pytorch.md
-          - serve-deployments.md
           - http-grpc-apis.md
           - extending.md
       - Models and data:
@@ -89,37 +115,22 @@ nav:
           - prompted-models.md
           - expensive-models.md
           - multi-label.md
-          - student-recipes.md
-          - projects.md
-          - scoring-jobs.md
       - Methods:
           - certification.md
           - cost-model.md
-          - load-files.md
           - papers.md
           - benchmarks.md
-      - Hardware and clusters:
-          - gpus.md
-          - on-premises.md
-          - edge.md
-          - clusters.md
-          - cluster-files.md
-          - kubernetes.md
-          - autoscaling.md
-          - high-availability.md
-      - Operations:
-          - retraining.md
-          - updates.md
-          - rollback.md
-          - teams.md
-          - security.md
+      - Records and releases:
           - ledger.md
           - cost-allocation.md
-          - troubleshooting.md
+          - projects.md
           - compatibility.md
-      - LLMs:
+  - Other uses:
+      - Tables:
+          - score.md
+      - LLM requests:
+          - gateway.md
           - llm-routing.md
           - gateway-apis.md
           - gateway-operations.md
-          - litellm-vllm-ollama.md
           - self-hosted-llms.md

@@ -2,7 +2,8 @@
 
     python -m docs.examples [--check] [PAGE ...]
 
-Each page runs from top to bottom in an empty folder. These parts of a page take effect:
+Each page runs from top to bottom in an empty folder. The pages of `docs/manual` continue each other, so they run
+together, under the name of that folder. These parts of a page take effect:
 
 - A `console` block. Its lines that start with `$ ` are commands, and the lines below a command are its standard
   output, followed by its error message if it fails. A command that must fail ends with `# exits with code N`.
@@ -13,6 +14,8 @@ Each page runs from top to bottom in an empty folder. These parts of a page take
 - `<!-- example: starter -->` enters a fresh copy of the quickstart's project, as `coe check` leaves it.
 - `<!-- example: run COMMAND -->` runs a command without showing it.
 - `<!-- example: skip -->` leaves out the next block.
+- `<!-- example: live -->` leaves the next block to the manual's run on Ray, which makes its own project and ignores
+  `starter`. To renew these blocks: `pytest tests/serving/test_manual.py --golden-renew`.
 - `<!-- example: varies -->` compares only the words of the next block, since its figures depend on timings.
 
 The cells of a notebook run in the same way, and show what they print.
@@ -35,6 +38,7 @@ import subprocess
 import sys
 import tempfile
 import time
+from collections.abc import Callable, Iterator
 from pathlib import Path
 
 import yaml
@@ -43,6 +47,7 @@ from coe.cli import main as cli
 from coe.cli.console import for_terminal
 
 DOCS = Path(__file__).resolve().parent
+MANUAL = DOCS / "manual"
 COLUMNS = 100
 OMITTED = "..."
 
@@ -114,7 +119,7 @@ def update_output(shown: str, printed: str) -> str:
             selected.append(OMITTED)
         end = len(lines) if number == len(excerpts) - 1 else _closest_line(excerpt[-1], lines, start) + 1
         selected += lines[start:end]
-    if end < len(lines):
+    if end < len(lines) or shown.endswith(f"{OMITTED}\n"):
         selected.append(OMITTED)
 
     return "".join(for_terminal(line.rstrip(), COLUMNS, bold=False) + "\n" for line in selected)
@@ -157,11 +162,11 @@ def run_command(command: str) -> str:
     return output + (error[0] if code and error else "")
 
 
-def _run_console_block(block: str, *, varies: bool) -> str:
+def _run_console_block(block: str, run: Callable[[str], str], *, varies: bool) -> str:
     """Run the commands of a block, and return the block with their current output."""
     updated, *parts = _COMMAND.split(block)
     commands = parts[::2]
-    outputs = [(shown, run_command(command)) for command, shown in zip(commands, parts[1::2], strict=True)]
+    outputs = [(shown, run(command)) for command, shown in zip(commands, parts[1::2], strict=True)]
     if all(is_current(shown, printed, varies=varies) for shown, printed in outputs):
         return block
 
@@ -212,16 +217,40 @@ def run_page(page: Path, workspace: Path) -> dict[Path, str]:
     Returns:
         The current content of each stale file, which is the page or one of its plots.
     """
+    with contextlib.chdir(tempfile.mkdtemp(dir=workspace)):
+        return _run_page_here(page, workspace)
+
+
+def manual_pages() -> list[Path]:
+    """Return the pages of the manual, in the order of the numbers in their titles."""
+    return sorted(MANUAL.glob("*.md"), key=lambda page: page.read_text(encoding="utf-8"))
+
+
+def run_manual(workspace: Path, run_live: Callable[[str], str] | None = None) -> Iterator[tuple[Path, str]]:
+    """Run the pages of the manual in one new folder, and yield each stale file with its current content.
+
+    Args:
+        workspace: The parent of that folder.
+        run_live: Runs a command and returns its output. Without it, the `live` blocks are left out.
+    """
+    with contextlib.chdir(tempfile.mkdtemp(dir=workspace)):
+        for page in manual_pages():
+            yield from _run_page_here(page, workspace, run_live).items()
+
+
+def _run_page_here(page: Path, workspace: Path, run_live: Callable[[str], str] | None = None) -> dict[Path, str]:
+    run = run_live or run_command
     text = page.read_text(encoding="utf-8")
     stale: dict[Path, str] = {}
     next_block_options: set[str] = set()
 
     def run_part(part: re.Match[str]) -> str:
         if part["directive"] == "starter":
-            _enter_starter(workspace)
+            if run_live is None:
+                _enter_starter(workspace)
         elif part["directive"] == "run":
-            run_command(part["argument"].strip())
-        elif part["directive"] in ("skip", "varies"):
+            run(part["argument"].strip())
+        elif part["directive"] in ("skip", "live", "varies"):
             next_block_options.add(part["directive"])
         elif part["directive"]:
             raise ExampleError(f"unknown directive: {part[0]}")
@@ -230,16 +259,14 @@ def run_page(page: Path, workspace: Path) -> dict[Path, str]:
         else:
             options = set(next_block_options)
             next_block_options.clear()
-            if "skip" in options:
+            if "skip" in options or ("live" in options and run_live is None):
                 return part[0]
             if part["language"] == "console":
-                return f"```console\n{_run_console_block(part['block'], varies='varies' in options)}```"
+                return f"```console\n{_run_console_block(part['block'], run, varies='varies' in options)}```"
             _write_file(part["block"])
         return part[0]
 
-    with contextlib.chdir(tempfile.mkdtemp(dir=workspace)):
-        updated = _PART.sub(run_part, text)
-
+    updated = _PART.sub(run_part, text)
     if updated != text:
         stale[page] = updated
     return stale
@@ -289,12 +316,14 @@ def difference(path: Path, content: str) -> str:
 
 
 def example_pages() -> list[Path]:
-    """Return the pages that have examples, and the notebook."""
-    return [*filter(has_examples, sorted(DOCS.glob("*.md"))), DOCS / "notebook.ipynb"]
+    """Return the pages that have examples, the manual and the notebook."""
+    return [*filter(has_examples, sorted(DOCS.glob("*.md"))), MANUAL, DOCS / "notebook.ipynb"]
 
 
 def stale_files(page: Path, workspace: Path) -> dict[Path, str]:
-    """Run a page or a notebook, and return the current content of each stale file."""
+    """Run a page, the manual or a notebook, and return the current content of each stale file."""
+    if MANUAL in (page, page.parent):
+        return dict(run_manual(workspace))
     return run_notebook(page, workspace) if page.suffix == ".ipynb" else run_page(page, workspace)
 
 

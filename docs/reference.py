@@ -46,7 +46,7 @@ NOT_WRITTEN = {"kind", "version", "name", "models", "server"}
 """Fields that are implied when the model is nested in coe.yaml."""
 SHARED_OPTIONS = ("--json", "--yes")
 """Options that are described once, above the commands."""
-LINKS = {"deferral rule": "certification.md#deferral-rules", "recipes": "student-recipes.md"}
+LINKS = {"deferral rule": "certification.md#deferral-rules", "recipes": "distillation.md#student-recipes"}
 """Term in a key's description -> the section that explains it."""
 DERIVED_KEYS = ("name", "runner", "model", "sha256", "label_outputs", "logged")
 KEYS_OF_ALL_KINDS = tuple(key for key in Member.model_fields if key not in DERIVED_KEYS)

@@ -24,7 +24,7 @@ from tests.classifier.fixed_timings import fix_timings
 from tests.support.starter_case import write_quick_starter
 
 ROOT = Path(__file__).parent.parent
-PAGES = sorted([*(ROOT / "docs").glob("*.md"), *(ROOT.glob("*.md")), *(ROOT / "deployments").glob("*/*.md")])
+PAGES = sorted([*(ROOT / "docs").rglob("*.md"), *(ROOT.glob("*.md")), *(ROOT / "deployments").glob("*/*.md")])
 
 
 @pytest.mark.parametrize(
@@ -52,7 +52,12 @@ def headings(page: Path) -> set[str]:
     return {re.sub(r"[^\w\- ]", "", title.lower()).replace(" ", "-") for title in titles}
 
 
-@pytest.mark.parametrize("page", (ROOT / "tests/stored/guide-pages-0.3.0.txt").read_text().split())
+def released_pages() -> list[str]:
+    lists = (ROOT / "tests/stored").glob("guide-pages-*.txt")
+    return sorted({page for path in lists for page in path.read_text().split()})
+
+
+@pytest.mark.parametrize("page", released_pages())
 def test_links_to_the_pages_of_the_released_guide_keep_working(page: str) -> None:
     assert (ROOT / "docs" / redirects().get(page, page)).exists()
 
@@ -126,7 +131,8 @@ def test_the_examples_of_the_papers_run(tmp_path: Path, monkeypatch: pytest.Monk
 
 def test_every_page_of_the_guide_is_in_its_index() -> None:
     index = (ROOT / "docs" / "README.md").read_text(encoding="utf-8")
-    missing = [p.name for p in (ROOT / "docs").glob("*.md") if p.name != "README.md" and f"({p.name})" not in index]
+    pages = [str(page.relative_to(ROOT / "docs")) for page in (ROOT / "docs").rglob("*.md")]
+    missing = [page for page in pages if page != "README.md" and f"({page})" not in index]
     assert not missing
 
 

@@ -120,7 +120,12 @@ ENTRIES = (
         "The deployed plans, and hashes of their files",
         "Reports may lack their plans",
     ),
-    StoreEntry(("releases/",), "record", "The kept [releases](rollback.md)", "A pin ends, and a rollback may fail"),
+    StoreEntry(
+        ("releases/",),
+        "record",
+        "The kept [releases](updates.md#roll-back-a-release)",
+        "A pin ends, and a rollback may fail",
+    ),
     StoreEntry((LAST_PIN,), "record", "The time of the last pin", "Deleting `releases/` does not end the pin"),
     StoreEntry(
         ("observations.json", "ledger-load.json"),
