@@ -20,6 +20,8 @@ Source = Literal["engine", "precision", "cascade", "placement", "autoscaling"]
 STEP_SOURCES: tuple[Source, ...] = ("engine", "precision", "cascade", "placement")
 NEGLIGIBLE_USD = 0.005
 CENTS_BELOW_USD = 100.0
+NOTHING_SAVED = "$0"
+"""The label of a source that tables and plots leave out."""
 SIGN_CONVENTION = "a negative amount reduces the saving"
 REPRICED_NOTE = "These figures assume the baseline's planned speed. It runs at another, so the real saving differs."
 
@@ -106,8 +108,9 @@ class SavingBreakdown(ExtendedModel):
         return tuple(steps)
 
     def rows(self) -> list[tuple[str, str, str]]:
-        """Return the source, the dollars and the change of each line, followed by the total."""
-        rows: list[tuple[str, str, str]] = [(line.source, line.label, line.change) for line in self.lines]
+        """Return the source, the dollars and the change of each line that matters, followed by the total."""
+        lines = [line for line in self.lines if line.label != NOTHING_SAVED]
+        rows: list[tuple[str, str, str]] = [(line.source, line.label, line.change) for line in lines]
         return [*rows, ("total", self.label, f"compared with {self.baseline}")]
 
     def text(self) -> list[str]:
@@ -199,5 +202,5 @@ def _digits(total_usd: float) -> int:
 
 def _label(usd: float, digits: int) -> str:
     if abs(usd) < NEGLIGIBLE_USD:
-        return "$0"
+        return NOTHING_SAVED
     return f"{'-' if usd < 0 else ''}${abs(usd):,.{digits}f}"

@@ -21,6 +21,7 @@ from coe.report.findings.promises import check_promises, misses_slo
 from coe.report.findings.quality import Quality, claim_in_words, judge
 from coe.report.findings.replanning import replanning, speed_rows
 from coe.report.findings.served_summary import served_summary
+from coe.report.findings.shortfall import shortfall
 from coe.report.findings.transfer import describe_transfer, served_transfer
 from coe.report.money import side_by_side
 from coe.report.pricing.baseline import compare, speeds_in
@@ -162,8 +163,8 @@ def _assemble(
 
     sentences: tuple[str, ...] = (NOTHING_ANSWERED,)
     if usage.answers:
-        is_bench = usage.window.source == "bench"
-        sentences = verdict(served_plan, comparison.month, comparison.load_per_s, is_bench=is_bench)
+        may_shrink = usage.window.source != "bench" and not misses_slo(latency)
+        sentences = verdict(served_plan, comparison.month, comparison.load_per_s, may_shrink=may_shrink)
     if advice is not None:
         sentences = (*sentences, advice.text)
 
@@ -183,7 +184,7 @@ def _assemble(
         notes.append(f"{not_monitored(plan)} To detect drift, add `monitoring: audits` to coe.yaml.")
 
     ledger_warnings = [note for note in ledger_notes if not isinstance(note, RoutineNote)]
-    return Report(
+    report = Report(
         plan=plan.name,
         plan_fingerprint=plan.fingerprint(),
         window=usage.window,
@@ -226,3 +227,4 @@ def _assemble(
         ledger_notes=tuple(ledger_notes),
         warnings=(*report_warnings(served_plan, usage, bill, served), *ledger_warnings),
     )
+    return report.model_copy(update={"shortfall": tuple(shortfall(report, usage.failures))})

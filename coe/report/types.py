@@ -467,6 +467,7 @@ class Report(ExtendedModel):
         "shift",
         "summary",
         "warnings",
+        "shortfall",
     )
     kind: Literal["report"] = "report"
     version: Literal[1] = 1
@@ -543,6 +544,8 @@ class Report(ExtendedModel):
     """The key figures; None in reports from release 0.8.0 or earlier."""
     warnings: tuple[str, ...] = ()
     """Those of the `notes` that concern faults or gaps, which even the shortest view shows."""
+    shortfall: tuple[str, ...] = ()
+    """A missed SLO with its outage and cause, and a missed guarantee or budget. Views show it before `verdict`."""
 
     measure: str = "accuracy"
     """`agreement` where the reference's answers stand in for labels: then that is what every accuracy here is."""
@@ -580,4 +583,5 @@ class Report(ExtendedModel):
 
     def __str__(self) -> str:
         words = {True: "met", False: "MISSED", None: "unknown"}
-        return "\n".join([*self.verdict, *(f"{words[p.kept]}: {p.promised}; {p.observed}" for p in self.promises)])
+        objectives = (f"{words[p.kept]}: {p.promised}; {p.observed}" for p in self.promises)
+        return "\n".join([*self.shortfall, *self.verdict, *objectives])

@@ -9,7 +9,6 @@ import pandas as pd
 import pytest
 
 import coe
-from coe.cli.main import run
 from coe.cost.estimate import GIVEN_MACHINE, CoreTimes
 from coe.project.classifiers.check.cheaper_model import serve_anyway_advice
 from coe.project.classifiers.stages.baseline_engine import is_accelerated
@@ -140,28 +139,39 @@ def test_the_line_of_a_simpler_option_gives_the_quoted_price(points):
     assert selected["simpler_option"] is None
 
 
-def test_the_report_shows_the_sources_with_a_plot(points):
+@pytest.mark.parametrize("load_factor", [1.05, 0.2])
+def test_the_report_shows_one_baseline_and_the_sources_that_matter(points, load_factor):
     project = coe.open(points)
     plan = project.plan()
     table = project.predictions()
     trial = Trial(plan, project.profiles(), table.split("certification"))
-    records = trial.run(poisson(stream(0, "a"), 400, 1), with_records=True).records
+    arrivals_s = poisson(stream(0, "a"), load_factor * plan.workload.rate_per_s, 2)
+    records = trial.run(arrivals_s, with_records=True).records
 
     report = summarise(plan, records, table=table)
 
     assert report.saving_breakdown.saved_usd == pytest.approx(coe.monthly(plan).saved_usd)
     assert "Sources of the planned saving" in render_text(report)
-    assert "<svg class=waterfall" in render_html(report)
+
+    page = render_html(report)
+    sources = re.search(r'<section id="sources">.*?</section>', page, flags=re.DOTALL)[0]
+    lines = report.saving_breakdown.lines
+    assert len(lines) == 5
+    assert [line.source in sources for line in lines] == [abs(line.saved_usd) > 1 for line in lines]
+
+    has_planned_load = load_factor > 1
+    assert ("<svg class=waterfall" in sources) == has_planned_load
+    assert (f"${report.saving_breakdown.baseline_usd:,.0f}" in page) == has_planned_load
 
 
 def test_no_step_of_the_plot_saves_more_than_the_baseline_costs(tmp_path, monkeypatch):
     monkeypatch.chdir(tmp_path)
     copy_recording("service")
-    page = tmp_path / "report.html"
+    report = coe.open(tmp_path).report()
 
-    assert run(["report", str(tmp_path), "--html", str(page)]) == 0
+    page = render_html(report.model_copy(update={"summary": None}))  # which has the baseline of another load
 
-    plot = re.search(r"<svg class=waterfall.*?</svg>", page.read_text(encoding="utf-8"))[0]
+    plot = re.search(r"<svg class=waterfall.*?</svg>", page)[0]
     bars = re.findall(r'<rect x="([-\d.]+)%" y="\d+" width="([\d.]+)%"', plot)
     left, width = np.array(bars, dtype=float).T
     baseline_usd, *saved_usd, plan_usd = [int(usd.replace(",", "")) for usd in re.findall(r">\$([\d,]+)", plot)]

@@ -71,13 +71,14 @@ def test_below_it_stand_the_planned_load_and_a_cheaper_plan() -> None:
     assert below_headline(plan(), monthly(plan()), 1.0) == ()
 
 
-def test_a_slow_bench_leads_with_the_planned_load_and_real_traffic_does_not() -> None:
+def test_a_slow_bench_leads_with_its_own_load_and_proposes_no_smaller_plan() -> None:
     slow = plan((0.2, 1.0, 1.0))
-    assert verdict(slow, monthly(slow), 0.1, is_bench=True) == (
-        "At the planned load of 1/s: $2,102 a month saved (38%): $3,416 instead of $5,519 for large alone.",
-        "This benchmark ran at 0.1 queries/s. At that load the service costs $3,416 a month, and large alone would cost $730.",
+
+    assert verdict(slow, monthly(slow), 0.1, may_shrink=False) == (
+        "Nothing saved at this load: the service costs $3,416 a month, and large alone would cost $730.",
+        "At the planned load: $2,102 a month saved (38%).",
     )
-    assert verdict(slow, monthly(slow), 0.1, is_bench=False)[0].startswith("Nothing saved at this load")
+    assert verdict(slow, monthly(slow), 0.1, may_shrink=True)[-1].startswith("A plan for 0.2 queries/s")
 
 
 @pytest.mark.parametrize("rate_per_s", [1.0, 0.1])

@@ -91,13 +91,14 @@ def test_a_newcomer_goes_from_an_empty_folder_to_a_bill(tmp_path: Path) -> None:
             check=False,
             env={**os.environ, **SERVE_ENV},  # as on a cluster's machine
         )
+        print(done.stdout)
         assert done.returncode == 0, done.stderr
         printed = dict(zip([" ".join(c[:2]) for c in commands], done.stdout.split("\0"), strict=False))
         assert is_current(shown["coe check"], printed["coe check"]), "on any machine"
         assert is_current(shown["coe up --local"], printed["coe up"], varies=True)
         saving = re.search(r"\$\d+ a month saved \(\d+%\)", shown["coe check"])[0]
         assert saving in shown["coe report --bench"]
-        assert saving in " ".join(printed["coe report"].split())[:120], "at the planned load"
+        assert f"At the planned load: about {saving}" in " ".join(printed["coe report"].split())
         assert "is ready. Dashboard: http://127.0.0.1:" in printed["coe up"]
         assert '"answer":"inside"' in printed[f"curl localhost:{port}/predict"]
         assert re.search(r"accuracy [\d.]+%; latency p50", printed["coe bench"])

@@ -66,14 +66,18 @@ def _uncertain_saving(at_least: Monthly, at_most: Monthly) -> Headline:
     return Headline("The saving at this load is uncertain", f": {costs}.")
 
 
-def below_headline(plan: Plan, month: Monthly, rate_per_s: float) -> tuple[str, ...]:
-    """Return the basis of the dollars. At a low load, the planned saving and a cheaper plan come first."""
+def below_headline(plan: Plan, month: Monthly, rate_per_s: float, *, may_shrink: bool = True) -> tuple[str, ...]:
+    """Return the basis of the dollars. At a low load, the planned saving and a cheaper plan come first.
+
+    Without `may_shrink`, no cheaper plan is proposed. The answers of a load test or an outage do not show the demand.
+    """
     sentences = []
     if is_underused(plan, rate_per_s) and not month.is_shadow:
         if not month.is_single:
             answer = _in_two_parts(monthly(plan)).answer.rstrip(".")
             sentences.append(f"At the planned load: {_lower_first(answer)}.")
-        sentences.append(_cheaper_plan(plan, month, rate_per_s))
+        if may_shrink:
+            sentences.append(_cheaper_plan(plan, month, rate_per_s))
 
     if rate_per_s and not month.is_single and is_rounded_down(plan, rate_per_s):
         sentences.append(f"The cost of {month.single_in_words} at this load is rounded down, so you may save more.")
@@ -81,24 +85,9 @@ def below_headline(plan: Plan, month: Monthly, rate_per_s: float) -> tuple[str, 
     return tuple(filter(None, (*sentences, month.basis)))
 
 
-def verdict(plan: Plan, month: Monthly, rate_per_s: float, *, is_bench: bool) -> tuple[str, ...]:
-    """Return the first sentences of a report. A benchmark at a low load is a trial, so the planned load leads."""
-    if not is_bench or not is_underused(plan, rate_per_s) or month.is_single:
-        return headline(plan, month, rate_per_s).sentence, *below_headline(plan, month, rate_per_s)
-
-    planned_load = significant(plan.workload.rate_per_s, 4)
-    planned = f"At the planned load of {planned_load}/s: {_lower_first(monthly(plan).sentence)}"
-
-    observed = (
-        f"This benchmark ran at {significant(rate_per_s)} queries/s. At that load the service costs "
-        f"{dollars(month.usd)} a month"
-    )
-    single_usd = downsized_month(plan, month, rate_per_s).single_usd
-    if single_usd is not None:
-        at_least = "at least " if is_rounded_down(plan, rate_per_s) else ""
-        observed += f", and {month.single_in_words} would cost {at_least}{dollars(single_usd)}"
-
-    return tuple(filter(None, (planned, f"{observed}.", month.basis)))
+def verdict(plan: Plan, month: Monthly, rate_per_s: float, *, may_shrink: bool) -> tuple[str, ...]:
+    """Return a report's sentences on the saving. See `below_headline` for `may_shrink`."""
+    return headline(plan, month, rate_per_s).sentence, *below_headline(plan, month, rate_per_s, may_shrink=may_shrink)
 
 
 def _cheaper_plan(plan: Plan, month: Monthly, rate_per_s: float) -> str:

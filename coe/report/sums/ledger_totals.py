@@ -15,6 +15,7 @@ from typing import Protocol, runtime_checkable
 from coe.errors import Command, InvalidInput, Problem
 from coe.report.sums.activity import Activity
 from coe.report.sums.audits import AuditTimes
+from coe.report.sums.failures import Failures
 from coe.report.sums.queries import AnswerColumns, CompactQueries, ReceivedQueries, refuse_other_classes, rows_of
 from coe.report.sums.totals import NodeTime, Totals
 from coe.report.sums.usage import PlanCheck, Usage
@@ -22,8 +23,11 @@ from coe.report.sums.window import cut_span, extent, part_of_run
 from coe.report.types import TimeWindow
 from coe.types import MISSING_VOTE, Plan
 from coe.types.records import STARTING, Answer, BatchRun, Bench, NodeSpan, Record
-from coe.types.sums import HourSums, LedgerSums, Period, RouterFacts, cut, overlap_s
+from coe.types.sums import HOUR_S, HourSums, LedgerSums, Period, RouterFacts, cut, overlap_s
 from coe.types.tables import PredictionTable
+
+_UNAVAILABLE_STATUSES = (0, 404, 502, 503, 504)
+"""What a client gets if there is no router: no response, or an error from a proxy."""
 
 
 @runtime_checkable
@@ -68,6 +72,7 @@ class LedgerTotals:
         missing_answers: The benchmark's answers that the ledger lacks.
         other_answers: The ledger's answers that went to other clients than the benchmark.
         facts: The service's start-up, and its simulated deployments.
+        failures: When queries failed.
     """
 
     window: TimeWindow
@@ -82,6 +87,7 @@ class LedgerTotals:
     missing_answers: int = 0
     other_answers: int = 0
     facts: RouterFacts = field(default_factory=RouterFacts)
+    failures: Failures = field(default_factory=Failures)
 
     @classmethod
     def of_sums(cls, plan: Plan, sums: LedgerSums) -> LedgerTotals:
@@ -100,7 +106,9 @@ class LedgerTotals:
         if concurrent_s := overlap_s(served):
             window = window.model_copy(update={"clusters": 1 + concurrent_s / window.seconds})
 
-        return Usage(window, self.totals, self.nodes, self.activity, self.other_answers, facts=self.facts)
+        return Usage(
+            window, self.totals, self.nodes, self.activity, self.other_answers, facts=self.facts, failures=self.failures
+        )
 
 
 def gather(
@@ -172,6 +180,8 @@ class _Collector:
         self._spans: list[NodeSpan] = []
         self._audits = AuditTimes(plan.cascade)
         self._columns = AnswerColumns(tiers, rows_of(table))
+        self._failures = Failures()
+        self._recorded_queries = 0
 
         self._client_answers = () if bench is None else bench.answers
         self._received = ReceivedQueries(answer.item for answer in self._client_answers)
@@ -209,6 +219,10 @@ class _Collector:
             self._activity.add_queries(hour.start_s, hour.requests, sum(hour.answered.values()))
             self._activity.add_fees(hour.start_s, sum(call.fee_usd for call in calls))
 
+            failed = hour.requests - hour.starting - sum(hour.answered.values())
+            if failed > 0:
+                self._failures.add(max(hour.start_s, self._first_s), min(hour.start_s + HOUR_S, self._last_s), failed)
+
     def finish(self) -> LedgerTotals:
         """Return the sums, or raise `InvalidInput` with everything that does not fit the plan."""
         window = self._window()
@@ -222,6 +236,7 @@ class _Collector:
             queries = CompactQueries.of_ledger(self._columns, self._table)
         else:
             queries = CompactQueries.of_client(self._bench, self._table)
+            self._add_client_failures()
         for block in queries.blocks():
             self._totals.add_queries(block.answered, block.tiers, block.degraded)
         self._totals.without.update(queries.without)
@@ -242,7 +257,17 @@ class _Collector:
             audits=self._audits,
             missing_answers=self._received.lacking(delivered),
             other_answers=self._received.others,
+            failures=self._failures,
         )
+
+    def _add_client_failures(self) -> None:
+        for answer in self._client_answers:
+            if answer.http_status != 200 or answer.answer == MISSING_VOTE:
+                self._failures.add(answer.due_s, answer.done_s)
+
+        unavailable = sum(answer.http_status in _UNAVAILABLE_STATUSES for answer in self._client_answers)
+        unrecorded = max(0, len(self._client_answers) - self._recorded_queries)
+        self._failures.unreceived = min(unavailable, unrecorded)
 
     def _window(self) -> TimeWindow:
         if self._bench is not None:
@@ -260,9 +285,13 @@ class _Collector:
 
         if self._bench is not None:
             self._received.add(answer)
+            self._recorded_queries += 1
         elif answer.status == STARTING:
             self._totals.starting += 1
-        elif not is_answered or (self._check.accepts_tier(answer.tier) and self._check.accepts_class(answer.answer)):
+        elif not is_answered:
+            self._columns.add(answer)
+            self._failures.add(answer.arrival_s, answer.done_s)
+        elif self._check.accepts_tier(answer.tier) and self._check.accepts_class(answer.answer):
             self._columns.add(answer)
 
     def _add_call(self, run: BatchRun) -> None:

@@ -8,6 +8,7 @@ from dataclasses import dataclass, field
 from coe.cost.fees import deployment_placements
 from coe.errors import InvalidInput, Problem
 from coe.report.sums.activity import Activity
+from coe.report.sums.failures import Failures
 from coe.report.sums.totals import NodeTime, Totals
 from coe.report.types import TimeWindow
 from coe.types import ABSTAINED, Plan
@@ -29,6 +30,7 @@ class Usage:
         other_answers: In a benchmark, the answers to other clients. They share the bill, but are not in `totals`.
         routers: The number of routers, if the queries and calls are those of only one. Nodes are those of all.
         facts: The service's start-up, and its simulated deployments.
+        failures: When queries failed. A running router does not keep this.
     """
 
     window: TimeWindow
@@ -38,6 +40,7 @@ class Usage:
     other_answers: int = 0
     routers: int = 1
     facts: RouterFacts = field(default_factory=RouterFacts)
+    failures: Failures = field(default_factory=Failures)
 
     @property
     def answers(self) -> int:

@@ -25,6 +25,8 @@ header,section,footer{min-width:0}
 .name{margin:0;color:var(--soft);font-size:17px;font-weight:600}
 h1{margin:2px 0 10px;font-size:clamp(21px,3.4vw,32px);line-height:1.2;letter-spacing:-.02em;text-wrap:balance}
 .sub{margin:0 0 22px;color:var(--soft)}
+.fault{margin:0;padding:2px 12px;border-left:4px solid var(--bad)}
+.fault+.sub{margin-top:14px}
 .cards{display:grid;grid-template-columns:repeat(auto-fit,minmax(150px,1fr));gap:12px}
 .card{background:var(--paper);border:1px solid var(--line);border-left:4px solid var(--router);
  border-radius:10px;padding:14px 16px}
@@ -75,12 +77,18 @@ footer{color:var(--soft);font-size:12px;text-align:center;padding-top:4px}
 def render_html(report: Report, plots: Mapping[str, str] | None = None, *, appendix: Iterable[Section] = ()) -> str:
     """Return the report as a self-contained page that ends with `appendix`. `plots` defaults to `report_plots`."""
     answer, *more = report.verdict or ("Cost report",)
+    faults: list[str] = []
+    if report.shortfall:
+        answer, *faults = report.shortfall
+        more = list(report.verdict)
+
     return page(
         report.plan,
         answer,
         " ".join([*more, f"{cascade(report)}. {traffic(report)}"]),
         (*sections(report), *appendix),
         f"plan {report.plan}, {report.plan_fingerprint[:12]} · the JSON report contains the same figures",
+        faults=faults,
         cards=_cards(report),
         drawn=report_plots(report) if plots is None else plots,
     )
@@ -93,20 +101,22 @@ def page(
     parts: Iterable[Section],
     footer: str,
     *,
+    faults: Iterable[str] = (),
     cards: str = "",
     drawn: Mapping[str, str] | None = None,
 ) -> str:
     """Sections as a self-contained page of a service. verdict: its headline.   cards: HTML below the head.
 
-    drawn: key of a section -> its picture.
+    drawn: key of a section -> its picture.   faults: sentences to highlight below the headline.
     """
+    highlighted = "".join(f"<p class=fault>{escape(sentence)}</p>\n" for sentence in faults)
     return (
         "<!doctype html>\n"
         '<html lang="en">\n<head>\n<meta charset="utf-8">\n'
         '<meta name="viewport" content="width=device-width, initial-scale=1">\n'
         f"<title>{escape(name)}: cost report</title>\n<style>{CSS}</style>\n</head>\n<body>\n<main>\n"
         f"<header>\n<p class=name>{escape(name)}</p>\n<h1>{escape(verdict)}</h1>\n"
-        f"<p class=sub>{escape(about)}</p>\n{cards}</header>\n"
+        f"{highlighted}<p class=sub>{escape(about)}</p>\n{cards}</header>\n"
         + "".join(_section(section, drawn or {}) for section in parts)
         + f"<footer>{escape(footer)}</footer>\n"
         "</main>\n</body>\n</html>\n"

@@ -5,12 +5,14 @@ Their colours are the page's CSS variables, `coe.report.views.drawing.PALETTE`.
 
 from __future__ import annotations
 
+import math
 from collections.abc import Iterable, Sequence
 from html import escape
 from typing import NamedTuple
 
 from coe.report import formatting
-from coe.report.money import dollars
+from coe.report.money import SAME, dollars
+from coe.report.savings import NOTHING_SAVED
 from coe.report.types import CallRow, Report
 from coe.report.views.drawing import tier_color
 from coe.report.views.timeline_view import timeline_plot
@@ -114,19 +116,25 @@ def _savings(report: Report) -> str:
     rows = [bar("cascade", stacked(parts, widest), texts[0])]
     if single_per_1k is not None and report.against is not None:
         alone = Part(report.against.in_words, "single", 0.0, single_usd / widest if widest else 0.0)
-        rows.append(bar(f"{report.against.in_words}, planned", [alone], texts[1]))
+        rows.append(bar(f"{report.against.in_words}, estimated", [alone], texts[1]))
     return bars(rows, ((name, colour) for name, colour, usd in parts if usd > 0), "Cost per million queries.")
 
 
 def _saving_sources(report: Report) -> str:
-    """A waterfall from the baseline's monthly cost down to the plan's."""
+    """A waterfall from the baseline's monthly cost down to the plan's, unless the period has another baseline."""
     breakdown = report.saving_breakdown
     if breakdown is None:
+        return ""
+
+    baseline = None if report.summary is None else report.summary.baseline
+    if baseline is not None and not math.isclose(baseline.value, breakdown.baseline_usd, rel_tol=SAME):
         return ""
 
     # Each row has a name, a color, the two ends of its bar in dollars, and a value.
     rows = [(breakdown.baseline, "single", 0.0, breakdown.baseline_usd, dollars(breakdown.baseline_usd))]
     for step in breakdown.waterfall():
+        if step.label == NOTHING_SAVED:
+            continue
         color = "good" if step.saved_usd >= 0 else "bad"
         value = f"{step.label} saved" if step.saved_usd >= 0 else f"{step.label.lstrip('-')} less saved"
         rows.append((step.name, color, step.usd, step.usd + step.saved_usd, value))

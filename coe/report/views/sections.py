@@ -7,7 +7,7 @@ from typing import Literal
 
 from coe.errors import Command
 from coe.report import formatting
-from coe.report.findings.causes import CallsSeen, TierSeen, likely_cause
+from coe.report.findings.shortfall import remaining_cause
 from coe.report.money import dollars
 from coe.report.savings import SIGN_CONVENTION
 from coe.report.types import PlannedAndMetered, Report, TierRow
@@ -147,39 +147,9 @@ def _promises(report: Report) -> Section:
     )
     table = Table(("objective", "status", "target", "observed"), "llll", rows)
     sentences = [f"Certificate: {report.certificate}."]
-    if cause := cause_of_delays(report):
+    if cause := remaining_cause(report):
         sentences.insert(0, cause)
     return Section("promises", "Guarantees and SLOs", table, tuple(sentences))
-
-
-def cause_of_delays(report: Report) -> str:
-    """Return the likely cause of late or missing answers; empty if there were too few of them to miss an objective."""
-    if not any(promise.kept is False and promise.name in ("latency", "answers") for promise in report.promises):
-        return ""
-
-    served = report.served
-    calls = (
-        CallsSeen(
-            member=row.member,
-            node_type=row.node_type,
-            calls=row.calls,
-            lost=row.late + row.failed,
-            failed=row.failed,
-            item_s=row.busy_per_item_s,
-            item_planned_s=row.busy_per_item_predicted_s,
-            tier=row.tier,
-            queries=row.items + row.saved_items,
-            busy_replicas=row.busy_s / report.window.seconds if report.window.seconds else 0.0,
-        )
-        for row in report.calls
-    )
-    tiers = [TierSeen((tier.accepted or 0.0) * served.answered, tier.reach_predicted) for tier in report.tiers]
-
-    arriving_per_s = served.rate_per_s * served.requests / max(1, served.answered)
-    is_autoscaled = report.timeline is not None
-    return likely_cause(
-        arriving_per_s, served.planned_rate_per_s, calls, tiers=tiers, is_autoscaled=is_autoscaled, speeds=report.speeds
-    )
 
 
 def _bill(report: Report) -> Section:

@@ -9,9 +9,10 @@ from coe.cost.model import HOURS_PER_MONTH
 from coe.errors import Command
 from coe.report import formatting
 from coe.report.findings.precision import BUCKETED
+from coe.report.findings.shortfall import remaining_cause
 from coe.report.money import dollars
 from coe.report.types import Report
-from coe.report.views.sections import Section, Table, TableRow, cascade, cause_of_delays, sections, traffic
+from coe.report.views.sections import Section, Table, TableRow, cascade, sections, traffic
 from coe.report.views.summary_text import WIDTH, cost_table, summary_lines
 from coe.types.base import significant
 
@@ -37,10 +38,10 @@ def render_text(report: Report) -> str:
 
 
 def _summary_paragraphs(report: Report) -> list[list[str]]:
-    verdict = _wrap_all(report.verdict)
+    opening = [_wrap_all(report.shortfall), _wrap_all(report.verdict)]
     if report.summary is None:
-        return [verdict]
-    return [verdict, [*summary_lines(report.summary), *_wrapped(report.summary.guarantee)]]
+        return opening
+    return [*opening, [*summary_lines(report.summary), *_wrapped(report.summary.guarantee)]]
 
 
 def _period(report: Report) -> str:
@@ -52,7 +53,7 @@ def _period(report: Report) -> str:
 def _objectives(report: Report) -> Iterator[str]:
     """Yield a sentence for each missed objective, then those that were met, and those that are unknown."""
     yield from (f"MISSED {objective}." for objective in report.missed)
-    if cause := cause_of_delays(report):
+    if cause := remaining_cause(report):
         yield cause
 
     kept = [promise for promise in report.promises if promise.kept and promise.name != "ledger"]
