@@ -24,7 +24,8 @@ from tests.classifier.fixed_timings import fix_timings
 from tests.support.starter_case import write_quick_starter
 
 ROOT = Path(__file__).parent.parent
-PAGES = sorted([*(ROOT / "docs").rglob("*.md"), *(ROOT.glob("*.md")), *(ROOT / "deployments").glob("*/*.md")])
+PATTERNS = ("docs/**/*.md", "*.md", "deployments/*/*.md", "cluster_configs/*.md")
+PAGES = sorted(page for pattern in PATTERNS for page in ROOT.glob(pattern))
 
 
 @pytest.mark.parametrize(
@@ -140,7 +141,7 @@ def test_every_page_of_the_guide_is_in_its_index() -> None:
 
 HISTORY = ROOT / "CHANGELOG.md"
 """Names commands that are gone."""
-COMMANDS = sorted({*PAGES, *(ROOT / "cluster_configs").glob("*.md")} - {HISTORY})
+COMMANDS = sorted(set(PAGES) - {HISTORY})
 
 
 def command_lines(text: str) -> Iterator[list[str]]:
