@@ -6,6 +6,8 @@ load or price needs no new test.
 
 With limits on recall, the bounds and the tests of recall share the level. Rare classes have few rows, so their tests
 get most of it, and run from the safest step to the riskiest with the fallback procedure.
+
+Bounding only the chosen cascade would be tighter, but every new amount or price would then spend error budget.
 """
 
 from __future__ import annotations

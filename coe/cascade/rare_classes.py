@@ -1,6 +1,8 @@
 """Rare classes, of which a cascade can lose much without missing its overall guarantee.
 
 `recall_losses` is the check behind the warnings of every interface. `automatic_limits` resolves `each_class: auto`.
+
+The check only warns, because a limit would change the user's guarantee.
 """
 
 from __future__ import annotations

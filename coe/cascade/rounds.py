@@ -6,6 +6,9 @@ rows, and no query is ever part of two rounds' samples.
 
 Keeping only the rounds that look cheaper would favor lucky tests. So all rounds since the last release share one error
 budget, and the probability that the next release has a false certificate is at most delta, however many it takes.
+
+One budget for all releases would leave late rounds without statistical power. A round waits until its whole sample is
+answered, because escalated queries get their answers first.
 """
 
 from __future__ import annotations

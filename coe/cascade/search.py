@@ -3,6 +3,10 @@
 Three searches run. The exhaustive one (`coe.cascade.exhaustive`) yields the Pareto front of cost and accuracy, and the
 candidates for certification. The others yield paths from strict to loose, of which `certify` tests one: the thresholds
 of one layout (`coe.cascade.layouts`), which needs few rows, or cascades with pooled votes (`coe.cascade.path`).
+
+A second path would take statistical power from the first. The layout search exists because a limit of 1% allows two
+errors in 200 rows, where an exhaustive search finds lucky fits. The search that is expected to certify the cheapest
+cascade gets most of the error budget. The exhaustive and the pooled one are discounted for luck, more so on fewer rows.
 """
 
 from __future__ import annotations

@@ -3,6 +3,8 @@
 Neighboring rows share conditions such as a day's weather, so a test that takes them as independent is too confident.
 This bound treats only the blocks as independent, and their losses as about normal. It is an approximation, so a claim
 must also pass its exact test.
+
+Treating days as groups would be exact, but a limit of 1% would then need hundreds of days.
 """
 
 from __future__ import annotations

@@ -1,4 +1,8 @@
-"""The union of two searches that priced the models differently, to be certified in one test."""
+"""The union of two searches that priced the models differently, to be certified in one test.
+
+Kernel launches hide a small model's advantage in small batches, but the load must not decide which cascades are tested.
+The search therefore runs at two batch sizes.
+"""
 
 from __future__ import annotations
 

@@ -2,6 +2,9 @@
 
 Such an item is stored, queued and sent as one flat array, in which the tensors follow each other. Only the request
 parser, the runners and `Project.create` see its parts. They have names, or else they are positional arguments.
+
+Queues, hashes and students thus need no special case. The price is fixed shapes, and float32 for integers that stand
+beside floats.
 """
 
 from __future__ import annotations

@@ -2,6 +2,8 @@
 
 `survey` visits what the pickler would write. It recognizes tables by their types, and the project's rows by their
 values. It cannot tell other arrays and lists from weights and vocabularies, so those are reported, but not private.
+
+Objects and classes are saved whole, because installed code may call any of their methods.
 """
 
 from __future__ import annotations

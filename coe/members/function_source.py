@@ -11,6 +11,9 @@ The source is the function's definition inside empty copies of the scopes around
 
 It is compiled but never run, because a pickle holds the function's variables, defaults and decorators as values. The
 rest of the function's file, and its comments, are left out.
+
+Copying the user's modules instead would deploy their tables and secrets, and run their training code. The source is
+used only if it compiles to the code in memory.
 """
 
 from __future__ import annotations

@@ -2,6 +2,8 @@
 
 The solver needs no notion of sharing. It sees such a group as one member, its *lead*, whose profile is that of the
 whole replica. Each choice of groups is a placement problem of its own, and the cheapest solution wins.
+
+Each group is tried fully shared and fully separate, but not in subsets.
 """
 
 from __future__ import annotations

@@ -10,6 +10,9 @@
    next replica.
 
 The service and the simulator both run it. The current time is an argument.
+
+A standby is a deployment at zero replicas, because Ray retries a sold-out instance type indefinitely, even with a
+`fallback_strategy`.
 """
 
 from __future__ import annotations

@@ -20,6 +20,8 @@ concavity, that is at most exp(-λ p c). So exp(λ p (c D - X)) is a supermartin
 c D <= X + ln(1 / δ) / (λ p).
 
 This module is pure: the random generator is an argument.
+
+The gates stay as certified. The drift detector also sees the withheld answers, so tightening cannot silence its alert.
 """
 
 from __future__ import annotations

@@ -11,6 +11,9 @@ fleets need no simulation:
 - A fleet that lacks the throughput, or whose estimated latency is far too high, is skipped.
 - If a fleet fails, so do those with fewer nodes. The nodes of its cheapest type are therefore found by bisection.
 - If a layout misses by more than its other models could gain, so do all with the same replicas of its slowest model.
+
+Queueing does not fit in a linear program, and cuts that steer the solver away from a slow plan can remove the best one.
+This search covers neither hosted models nor LLM servers, so the solver keeps its own retries.
 """
 
 from __future__ import annotations

@@ -6,6 +6,9 @@ therefore lists the layouts that promise a cheaper month, and they are simulated
 meet the SLO at the peak, and with each smaller fleet that the policy may choose.
 
 A trace has bursts, so `coe.scheduler.headroom` then chooses the target utilization and the floor of the best layouts.
+
+Whole nodes at dozens of loads would be too large an integer program. Fixed fleets do not use this search: it gives each
+model only the replicas that its load needs, while a tight SLO also needs the spare capacity of the nodes.
 """
 
 from __future__ import annotations

@@ -2,6 +2,9 @@
 
 Ray Serve cannot bind a replica to a GPU. The task therefore reserves the gaps that a replica must not wait for or
 take, until Ray has placed it. `coe.serving.gpu_control` carries out its decisions.
+
+The alternatives are worse. A higher replica count would work only under our own autoscaling policy. Fixed slots would
+keep an autoscaled fleet from packing tightly. One process per GPU would tie the models' scaling and faults together.
 """
 
 from __future__ import annotations

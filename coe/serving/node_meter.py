@@ -5,6 +5,8 @@ A node of one of the plan's instance types is billed to the service in three cas
 - It holds one of the service's replicas.
 - It is empty, and the service used it last. It is then waiting for its idle timeout.
 - Nothing has used it yet, and either a replica waits for such a node or the cluster has no other application.
+
+Routers keep a checkpoint in Ray. After a crash, the next router bills the time since that checkpoint.
 """
 
 from __future__ import annotations

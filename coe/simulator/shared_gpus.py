@@ -3,6 +3,8 @@
 A batch's *work* is its duration at the replica's planned share, which is also the time that it is billed for. With k
 busy processes, the batch runs at `min(max_part, 1 / k) / share` times that speed. `max_part` is 1 unless the replica
 spends time on a vCPU, which idle neighbors do not shorten.
+
+The solver needs no model of crowding, because a plan whose small replicas starve a large one fails this simulation.
 """
 
 from __future__ import annotations

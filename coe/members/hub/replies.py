@@ -1,4 +1,8 @@
-"""What a language model's own replies show: the form in which it names a class, and whether our answers are its own."""
+"""What a language model's own replies show: the form in which it names a class, and whether our answers are its own.
+
+Forms are learned from fixed texts, so that every replica learns the same without the user's rows. Only markup and field
+names are adopted, because in prose a class's word may be negated.
+"""
 
 from __future__ import annotations
 

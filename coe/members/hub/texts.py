@@ -250,6 +250,7 @@ class Texts(Task):
         """Run the passes with the most tokens, the most rows and the fewest tokens that such batches can have.
 
         TensorRT rebuilds its engine for any shape outside the range that it has seen, which must not delay a query.
+        Explicit ranges would fail on a partitioned graph (https://github.com/microsoft/onnxruntime/pull/17007).
         """
         n_sequences = batch_size * (len(self._hypotheses) or 1)
         n_words = min(self.token_limit, self.source.options.max_length or WARM_UP_TOKENS)

@@ -14,6 +14,8 @@ Ville's inequality. A year has at most 3.2 million blocks and a profile at most 
 out would bias the others, since a router needs more votes for a harder query.
 
 The classes are plain data, so that a router can store them and pass them to its successor.
+
+Only the first tier is watched. Every query passes it, so overload, `tighten` and shadow mode cannot bias its shares.
 """
 
 from __future__ import annotations

@@ -1,4 +1,7 @@
-"""The key `moderation`, and the other settings and notes for clients of OpenAI's and Hugging Face's APIs."""
+"""The key `moderation`, and the other settings and notes for clients of OpenAI's and Hugging Face's APIs.
+
+They reach the router as `ClientSettings`, outside the plan, so an edit changes no certificate and restarts no model.
+"""
 
 from __future__ import annotations
 

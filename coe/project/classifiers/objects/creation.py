@@ -1,4 +1,7 @@
-"""Writes the folder of `Project.create`. Nothing in it changes unless the new project has been verified."""
+"""Writes the folder of `Project.create`. Nothing in it changes unless the new project has been verified.
+
+The result is an ordinary project, so notebooks need no second pipeline.
+"""
 
 from __future__ import annotations
 

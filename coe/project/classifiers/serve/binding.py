@@ -1,6 +1,9 @@
 """Builds a project's cascade as a part of the user's own Ray Serve application, for `Project.bind`.
 
 Binding only fits and packages the plan. The other steps follow if Ray Serve deploys the application.
+
+A second cascade needs `prefix_names`, because Ray Serve numbers equal names by their order, and an update could point a
+router at another cascade's model. Binding cannot choose the prefix, since it does not know its application.
 """
 
 from __future__ import annotations

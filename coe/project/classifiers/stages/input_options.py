@@ -1,6 +1,8 @@
 """Completes the models' entries with input options that their files do not record, by trying them on the rows.
 
 The options become part of each model, so they reach its fingerprint, the plan, the service and `coe score`.
+
+Accuracy is compared only on rows outside the certification split.
 """
 
 from __future__ import annotations

@@ -2,6 +2,8 @@
 
 A result is stored under the fingerprint of the complete values that it was computed from. A field that is added to one
 of them therefore counts without further code. Results that depend on the user's own code are never stored.
+
+The printed text is not stored, since it also depends on the ledger, the date and the machine.
 """
 
 from __future__ import annotations

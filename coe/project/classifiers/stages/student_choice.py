@@ -1,4 +1,7 @@
-"""The choice of the students that a project trains, from its reference model's cost, its labels and its GPUs."""
+"""The choice of the students that a project trains, from its reference model's cost, its labels and its GPUs.
+
+A student's CPU and GPU versions use the same classifier on their embeddings, so one sequence of tests certifies both.
+"""
 
 from __future__ import annotations
 
