@@ -89,7 +89,9 @@ class PrivateRows:
             steps.append(partial(self._expire_export, folder, history_cutoff_s if is_round else export_cutoff_s))
 
         # The history goes after the exports, because it shows that they have a retention.
-        for step in (*steps, partial(self._expire_history, history_cutoff_s), self._expire_embeddings):
+        steps += [partial(self._expire_history, history_cutoff_s), self._expire_embeddings]
+
+        for step in steps:
             try:
                 step()
             except (OSError, CoeError) as error:
