@@ -19,7 +19,7 @@ from docs import examples
 from tests.support.skips import needs_linux
 from tests.support.stock_cluster import BIN, BUSY_MACHINE, TIMEOUT_S, stock_cluster
 
-pytestmark = [pytest.mark.serving, pytest.mark.long, needs_linux]
+pytestmark = [pytest.mark.serving, pytest.mark.long, needs_linux("several Ray nodes on one machine")]
 
 SHOWN_PORT = "8000"
 SHOWN_HEAD = "127.0.0.1:6379"
