@@ -173,8 +173,8 @@ class ActivePlan:
     def _open_recorder(self) -> Recorder:
         ledger = open_ledger(self.plan, self._settings.ledger_dir, self._settings.ledger, self._clock)
         recorder = Recorder(self.plan, ledger, self._clock, self.totals.record)
-        if self._cluster.node_id and self.plan.router.shares_node:
-            recorder.router_nodes.add(self._cluster.node_id)
+        if self.plan.router.shares_node:
+            recorder.note_router_nodes([self._cluster.node_id], self._cluster.head)
         return recorder
 
     def _attach_watch(self, reader: Cluster) -> ClusterWatch:
@@ -429,7 +429,7 @@ class ActivePlan:
                 self._recorder.note_node(deployment, node)
 
         if self._settings.scaling is not None or self.plan.router.shares_node:
-            self._recorder.router_nodes.update(node for node in replicas[ROUTER].values() if node)
+            self._recorder.note_router_nodes(replicas[ROUTER].values(), self._cluster.head)
 
     async def _exchange_totals_periodically(self) -> None:
         assert self.totals.shared is not None

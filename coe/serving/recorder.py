@@ -6,6 +6,7 @@ import asyncio
 import logging
 from collections.abc import Callable, Collection, Mapping
 
+from coe.cluster.nodes import Node, possible_offers
 from coe.cost.fees import deployment_placements, replica_usd_per_hour
 from coe.ledger import Ledger, LedgerState
 from coe.report.money import parts_of_machine
@@ -120,6 +121,16 @@ class Recorder:
         """Record that a replica of `deployment` runs on `node`."""
         if node:
             self._replica_nodes.setdefault(self.node_type_of[deployment], set()).add(node)
+
+    def note_router_nodes(self, nodes: Collection[str], head: Node | None) -> None:
+        """Record the nodes of some routers. One may run on a head of another type, which adds no node of its own type."""
+        self.router_nodes.update(filter(None, nodes))
+        if head is None:
+            return
+
+        router_type = self._plan.router.node_type
+        if all(offer.node_type != router_type for offer in possible_offers(head, self._plan.offers, router_type)):
+            self.router_nodes.discard(head.id)
 
     @property
     def has_unplanned_nodes(self) -> bool:

@@ -11,6 +11,7 @@ from ray import serve
 from ray.serve.handle import DeploymentHandle
 
 from coe.cluster.deployment_names import name_conflict, prefix_of
+from coe.cluster.nodes import living
 from coe.router.balancing import ROUTER
 from coe.serving.cluster_reader import ClusterReader
 from coe.serving.live_totals import Told
@@ -37,6 +38,7 @@ class ServeCluster(ClusterView):
         self.application: str = context.app_name
         self.prefix = prefix_of(context.deployment)
         self.replicas = Replicas(self.application, self.prefix)
+        self.head = next((node for node in living(ray.nodes()) if node.is_head), None)
 
         super().__init__(
             router_name=context.replica_tag,

@@ -8,6 +8,7 @@ from __future__ import annotations
 import asyncio
 from collections.abc import Collection, Mapping
 
+from coe.cluster.nodes import Node
 from coe.router.queries import Call, MemberReply
 from coe.serving.cluster_snapshot import Cluster
 from coe.serving.drift_state import DriftStore
@@ -51,7 +52,12 @@ class ClusterView:
         router_id: Its replica ID.
         node_id: The ID of its node.
         drift_store: Keeps the state of audits and alerts in the cluster, in addition to the ledger's directory.
+
+    Attributes:
+        head: The head node, if it is known.
     """
+
+    head: Node | None = None
 
     def __init__(
         self, router_name: str = "router", router_id: str = "", node_id: str = "", drift_store: DriftStore | None = None

@@ -7,6 +7,8 @@ import asyncio
 import numpy as np
 import pytest
 
+from coe.cluster.labels import ACCELERATOR_LABEL
+from coe.cluster.nodes import HEAD, Node
 from coe.report.live.view import live_view
 from coe.report.money import usd_range
 from coe.report.pricing.bill import price_usage
@@ -83,20 +85,26 @@ def test_each_node_in_use_counts_once(replica_nodes, router_nodes, billed):
     assert report.cost("allocation").usd == pytest.approx(billed * 0.526)
 
 
-@pytest.mark.parametrize(("replica_node", "has_peer", "billed"), [("a", False, 1), ("b", False, 2), ("a", True, 2)])
-def test_router_bills_its_node_and_those_of_its_peers(replica_node, has_peer, billed):
+@pytest.mark.parametrize(
+    ("head_gpu", "replica_node", "has_peer", "billed"),
+    [("T4", "a", False, 1), ("T4", "b", False, 2), ("T4", "a", True, 2), ("", "b", False, 1), ("L4", "c", True, 1)],
+)
+def test_the_nodes_of_routers_are_billed_unless_they_have_another_type(head_gpu, replica_node, has_peer, billed):
     async def call(_placement, batch):
         return MemberReply(np.tile(np.float32([1, 0, 0]), (len(batch), 1)), 0.0, replica_node)
 
     async def silent_peer(_router, _request):
         raise OSError("not reachable")
 
+    cluster = FakeCluster("first", lambda: {"router": {"first": "a", "second": "c"}}, silent_peer, node_id="a")
+    cluster.head = Node("a", "10.0.0.1", {ACCELERATOR_LABEL: head_gpu}, {HEAD: 1, "GPU": int(bool(head_gpu))})
+
     async def serve_one_query():
         active = ActivePlan(
             shared_plan(GPU),
             ModelAccess(call),
             RouterSettings(has_peers=has_peer),
-            FakeCluster("first", lambda: {"router": {"first": "a", "second": "c"}}, silent_peer, node_id="a"),
+            cluster,
             clock=asyncio.get_running_loop().time,
         )
         await active.predict({"item": np.zeros(1)}, 20.0)
