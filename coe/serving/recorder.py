@@ -123,7 +123,7 @@ class Recorder:
             self._replica_nodes.setdefault(self.node_type_of[deployment], set()).add(node)
 
     def note_router_nodes(self, nodes: Collection[str], head: Node | None) -> None:
-        """Record the nodes of some routers. One may run on a head of another type, which adds no node of its own type."""
+        """Record the nodes of some routers, except for a head of another type than the plan gives them."""
         self.router_nodes.update(filter(None, nodes))
         if head is None:
             return
