@@ -166,3 +166,12 @@ def test_the_price_of_an_n1_alone_does_not_buy_its_t4():
 def test_an_imported_list_keeps_all_its_types_of_a_cloud_with_bundled_examples():
     offer = factories.offer("cpu-e2_2vcpu-8gb", provider="nebius", region="eu-north1")
     assert Catalog([offer]).is_candidate(offer)
+
+
+def test_a_catalog_may_state_gpu_memory_in_gib(catalogs):
+    row = f"1x_A100-80GB,A100-80GB,1,8,117,{NO_SIZE.replace('0', '80.0')},1.64,,north,"
+    (catalogs / "newcloud/vms.csv").write_text(f"{HEADER}\n{row}")
+
+    (offer,) = changes("--add", "newcloud").values()
+
+    assert offer.accelerator_memory_gib == pytest.approx(80, abs=6)

@@ -184,6 +184,7 @@ def _memory_gib(info: str) -> float | None:
     """GiB of one GPU from the GpuInfo literal; None where it is a bare name, or 0 for an unknown size."""
     try:
         gpus = ast.literal_eval(info)["Gpus"]
-        return float(gpus[0]["MemoryInfo"]["SizeInMiB"]) / 1024 or None
+        size = float(gpus[0]["MemoryInfo"]["SizeInMiB"])
     except (ValueError, SyntaxError, TypeError, KeyError, IndexError):
         return None
+    return (size if size < 1024 else size / 1024) or None  # RunPod's catalog has GiB in this field
