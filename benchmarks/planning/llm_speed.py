@@ -19,7 +19,8 @@ import numpy as np
 
 from benchmarks.figures import publish, save
 from coe.cost.accelerators import accelerator
-from coe.servers.planning.model_size import BYTES_OF_BITS, ModelSize, bits_in
+from coe.cost.weight_bits import BYTES_OF_BITS, bits_in
+from coe.servers.planning.model_size import ModelSize
 from coe.servers.planning.speed import ERROR_FACTORS, ServerSpeed, estimated, fitted
 from coe.types.servers import USABLE_MEMORY, SpeedRun
 

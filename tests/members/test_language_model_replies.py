@@ -244,3 +244,18 @@ def test_a_logged_quantized_checkpoint_is_planned_and_cluster_files_name_its_pac
 
     (tmp_path / "requirements.txt").write_text("# for the guard\nGPTQModel>=5\n")
     assert not missing_package_warning(Source(project.pool.members[0], tmp_path))
+
+
+def test_packed_weights_count_at_their_stored_size(tmp_path):
+    write_quantized(tmp_path)
+    runner, _ = runner_of(tmp_path, ["film", "card"], ["a"])
+    runner.inner.load_without_weights()
+    weights = runner.inner._task._weightless_network.named_parameters()
+    n_packed = sum(weight.numel() for name, weight in weights if name.endswith("_proj.weight"))
+
+    config = tmp_path / "config.json"
+    config.write_text(config.read_text().replace("awq", "fp8"))  # which older GPUs expand
+    expanded, _ = runner_of(tmp_path, ["film", "card"], ["a"])
+    expanded.inner.load_without_weights()
+
+    assert (expanded.memory_gib() - runner.memory_gib()) * 2**30 / n_packed == pytest.approx(4 - 0.56, abs=0.01)

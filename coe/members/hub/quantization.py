@@ -1,10 +1,12 @@
-"""Quantized checkpoints, which the torch runner counts at full size and can load only with further packages."""
+"""Quantized checkpoints: their size in memory, and the further packages that torch needs for them."""
 
 from __future__ import annotations
 
 import re
 from contextlib import suppress
+from typing import Any
 
+from coe.cost.weight_bits import BYTES_OF_BITS, stored_bits
 from coe.errors import InvalidInput
 from coe.members.hub.source import CONFIG, Source
 
@@ -16,16 +18,38 @@ _PACKAGES = {
     "quanto": ("optimum-quanto",),
 }
 """The packages that load a method, if they have another name than it."""
+_STAY_PACKED = ("awq", "gptq", "bitsandbytes")
+"""The methods whose weights keep their stored size. transformers expands others, such as FP8 on older GPUs."""
 USE_VLLM = 'run it in vLLM: replace `transformers` with `serve: "vllm serve {name} --port {{port}}"`'
 
 
 def quantization_method(source: Source) -> str:
     """Return the method in a checkpoint's configuration, or an empty string if it is not quantized."""
-    config = (source.base or source).settings(CONFIG)
-    settings = config.get("quantization_config") or (config.get("text_config") or {}).get("quantization_config")
+    settings = _settings(source)
     if not settings:
         return ""
     return str(settings.get("quant_method") or "bitsandbytes")  # its early checkpoints name no method
+
+
+def _settings(source: Source) -> dict[str, Any]:
+    config = (source.base or source).settings(CONFIG)
+    return config.get("quantization_config") or (config.get("text_config") or {}).get("quantization_config") or {}
+
+
+def saved_bytes(source: Source, model: Any, bytes_per_weight: int) -> int:
+    """Return the memory that quantization saves in the linear layers of a model's body."""
+    if quantization_method(source) not in _STAY_PACKED:
+        return 0
+
+    settings = _settings(source)
+    skipped = settings.get("modules_to_not_convert") or settings.get("llm_int8_skip_modules") or ()
+    body = set(model.base_model.modules()) - {model.get_output_embeddings()}
+    n_weights = sum(
+        layer.weight.numel()
+        for name, layer in model.named_modules()
+        if layer in body and hasattr(layer, "in_features") and not any(part in name for part in skipped)
+    )
+    return int(n_weights * (bytes_per_weight - BYTES_OF_BITS[stored_bits(settings)]))
 
 
 def _nodes_can_load(source: Source) -> bool:

@@ -29,6 +29,7 @@ from coe.members.hub import adapters, checkpoint, engines
 from coe.members.hub.classes import ClassMap
 from coe.members.hub.engines import Engine, Inputs, Network
 from coe.members.hub.image_processor import ImageProcessor, is_oversized
+from coe.members.hub.quantization import saved_bytes
 from coe.members.hub.source import CONFIG, Source
 from coe.members.hub.weightless import SkippingProducts, build_without_weights, expert_weights
 from coe.members.images.steps import ImagePipeline
@@ -197,6 +198,7 @@ class Task(ABC):
         self.engine = Engine(WEIGHTLESS, run)
         n_prepared = (engines.size_bytes(network) - unprepared_bytes) // torch.float32.itemsize
         self.size_bytes = (self.count_parameters() + n_prepared) * self.dtype.itemsize
+        self.size_bytes -= saved_bytes(self.source, network.model, self.dtype.itemsize)
         self._fit(network.model)
 
     @cached_property

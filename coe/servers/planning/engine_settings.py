@@ -9,7 +9,7 @@ from dataclasses import dataclass
 from itertools import pairwise
 from typing import Any
 
-from coe.servers.planning.model_size import bits_in
+from coe.cost.weight_bits import bits_in
 from coe.servers.planning.speed import SLOTS
 
 _MODEL = ("--model", "--model-path", "--model-id", "--force-model", "--hf-repo", "-hf", "serve", "trtllm-serve")

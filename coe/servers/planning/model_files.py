@@ -8,9 +8,10 @@ from contextlib import suppress
 from dataclasses import replace
 from pathlib import Path
 
+from coe.cost.weight_bits import BYTES_OF_BITS, bits_in
 from coe.errors import InvalidInput, Problem
 from coe.servers.planning.engine_settings import ServerCommand
-from coe.servers.planning.model_size import BYTES_OF_BITS, ModelSize, bits_in, from_config, from_parameters
+from coe.servers.planning.model_size import ModelSize, from_config, from_parameters
 from coe.storage.files import read_text
 
 CONFIG, INDEX = "config.json", "model.safetensors.index.json"

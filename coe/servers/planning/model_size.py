@@ -2,16 +2,15 @@
 
 from __future__ import annotations
 
-import re
 from collections.abc import Mapping
 from dataclasses import dataclass
 from typing import Any
 
+from coe.cost.weight_bits import BYTES_OF_BITS, stored_bits
+
 GIB = 2**30
 WORKSPACE_BYTES = 1.5 * GIB
 """A server's memory on each card beside weights and cache: activations, graphs, the driver's context."""
-BYTES_OF_BITS = {4: 0.56, 8: 1.0, 16: 2.0}
-"""Bytes of a weight; formats of four bits store scales, too."""
 
 
 @dataclass(frozen=True)
@@ -60,7 +59,7 @@ def from_config(config: Mapping[str, Any], bits: int | None = None, stored_bytes
     quantised = text.get("quantization_config")
     is_single_precision = "float32" in (text.get("torch_dtype"), text.get("dtype"))
     if stored_bytes is None or (not quantised and (bits or is_single_precision)):
-        bits = _stored_bits(quantised) if quantised else bits or 16
+        bits = stored_bits(quantised) if quantised else bits or 16
         stored_bytes = 2 * embeddings + (common - embeddings + experts * expert) * BYTES_OF_BITS[bits]
 
     # latent attention caches one short vector; layers with a sliding window or linear attention hardly grow
@@ -79,22 +78,6 @@ def from_config(config: Mapping[str, Any], bits: int | None = None, stored_bytes
     )
 
 
-def _stored_bits(quantised: Mapping[str, Any]) -> int:
-    """The bits of a weight in a `quantization_config`."""
-    groups = (group.get("weights") or {} for group in (quantised.get("config_groups") or {}).values())
-    stated = quantised.get("bits") or next((weights.get("num_bits") for weights in groups), None)
-    if stated or quantised.get("load_in_4bit"):
-        return 4 if (stated or 4) <= 4 else 8
-    return bits_in(f"{quantised.get('quant_algo')} {quantised.get('quant_method')}") or 8
-
-
 def from_parameters(parameters: float, bits: int | None = None) -> ModelSize:
     """A dense model of that size with grouped attention. Its cache follows Llama 3: 128 KiB a token at 8B, 320 at 70B."""
     return ModelSize(parameters, parameters, parameters * BYTES_OF_BITS[bits or 16], 2**17 * (parameters / 8e9) ** 0.42)
-
-
-def bits_in(name: str) -> int | None:
-    """The bits of a weight that a name states, as in ``Qwen3-32B-AWQ``; 5 and 6 count as 8."""
-    if re.search(r"fp8|int8|w8a|8-?bit|\bq[568]_", name, re.IGNORECASE):
-        return 8
-    return 4 if re.search(r"awq|gptq|fp4|int4|w4a|4-?bit|bitsandbytes|\bi?q[234]_", name, re.IGNORECASE) else None
