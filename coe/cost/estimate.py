@@ -107,7 +107,7 @@ class CoreTimes(ExtendedModel):
     """Seconds of a rented vCPU for each item beside a GPU, whatever the speed of this machine."""
     decodes_in_threads: bool = False
     left_on_cpu: str = ""
-    """A tensor that would stay on the CPU when the module is moved to a GPU."""
+    """Unused. The files of releases up to 0.9.0 may have it."""
     used_vnni: bool | None = None
     """Whether an int8 model was timed with fast int8 instructions; None for other models."""
     thread_speedups: dict[int, float] | None = None

@@ -6,21 +6,22 @@ import asyncio
 import threading
 import uuid
 from collections.abc import Callable, Coroutine, Iterator, Sequence
-from contextlib import ExitStack, contextmanager
+from contextlib import ExitStack, contextmanager, nullcontext
 from typing import Any, TypeVar
 
 import ray
 from ray import serve
+from ray.exceptions import RayError
 
 from coe.cluster.deployment_client import DeploymentClient, Target
 from coe.cluster.own_applications import start_application
-from coe.deploy.applications import quiet
+from coe.deploy.applications import quiet, serve_details
 from coe.deploy.connection import connected, start_here
 from coe.deploy.local_cluster import default_address
-from coe.errors import Unavailable, model_location
-from coe.members.deployment_entry import running_applications
+from coe.errors import CoeError, Unavailable, model_location
+from coe.members.deployment_entry import ReplicaSettings, running_applications
 from coe.members.runners.deployment_runner import Connection, DeploymentRunner
-from coe.types import Plan
+from coe.types import Member, Plan
 from coe.utils.private_api import forget_serve_client, stop_long_polls
 
 TIMEOUT_S = 300.0
@@ -32,6 +33,27 @@ Result = TypeVar("Result")
 def has_cluster() -> bool:
     """Return whether this process is connected to Ray, or knows of a cluster to join."""
     return bool(ray.is_initialized()) or default_address() is not None
+
+
+def running_settings(member: Member) -> ReplicaSettings | None:
+    """Return the settings of a running application's model, or None if the cluster does not show them."""
+    target = Target.from_options(member.options)
+    try:
+        with quiet(), nullcontext() if ray.is_initialized() else connected(str(default_address())):
+            application = serve_details().get("applications", {}).get(target.application, {})
+    except (CoeError, RayError, ConnectionError):  # a log and stated timings need no cluster
+        return None
+
+    deployments = application.get("deployments", {})
+    name = target.replicas_of or target.deployment
+    if name is None and len(deployments) == 1:
+        (name,) = deployments
+    if not (config := deployments.get(name, {}).get("deployment_config")):
+        return None
+
+    stated = config | (config.get("ray_actor_options") or {})
+    keys = ReplicaSettings.model_fields.keys() - {"version"}
+    return ReplicaSettings(**{key: stated[key] for key in keys if stated.get(key) is not None})
 
 
 def absent_applications(plan: Plan) -> Iterator[str]:

@@ -4,6 +4,7 @@ from __future__ import annotations
 
 from collections.abc import Callable, Sequence
 from dataclasses import replace
+from itertools import accumulate
 from typing import Any
 
 import numpy as np
@@ -67,6 +68,8 @@ class Checked:
         self._is_one_hot = is_one_hot
         self.columns = columns
         """The columns of records that the runner gets; empty for all."""
+        self.max_batch_size: int | None = None
+        """The most items that fit on its device, if those are fewer than planned."""
         self._takes_one_text = pool.is_text and len(columns) == 1
         self._threshold = threshold
         self._sets = sets
@@ -106,6 +109,9 @@ class Checked:
 
     def ask(self, batch: Batch) -> BatchReply:
         """Predict like `predict`, and add the model's own answers and any token counts."""
+        if self.max_batch_size and len(batch) > self.max_batch_size:
+            return _in_parts(self.ask, batch, self.max_batch_size)
+
         batch = self.inputs(batch)
         try:
             reply = self.inner.classify(batch)
@@ -130,6 +136,8 @@ class Checked:
 
     def ask_preprocessed(self, inputs: Sequence[Any]) -> BatchReply:
         """Predict like `ask`, for items that have passed through the runner's preprocessing."""
+        if self.max_batch_size and len(inputs) > self.max_batch_size:
+            return _in_parts(self.ask_preprocessed, inputs, self.max_batch_size)
         return self.validate(self.inner.classify_preprocessed(inputs), len(inputs))
 
     def validate(self, reply: BatchReply, items: int) -> BatchReply:
@@ -197,6 +205,20 @@ class Checked:
     def memory_gib(self) -> float:
         """Return the accelerator memory that the loaded model needs."""
         return self.inner.memory_gib()
+
+
+def join_replies(replies: Sequence[BatchReply]) -> BatchReply:
+    """Return the reply to a batch from those to its parts, without token counts."""
+    probs = [reply.probs for reply in replies]
+    answers = [reply.probs.argmax(axis=1) if reply.answers is None else reply.answers for reply in replies]
+
+    starts = accumulate(map(len, probs), initial=0)
+    truncated = [start + row for reply, start in zip(replies, starts, strict=False) for row in reply.truncated]
+    return BatchReply(np.concatenate(probs), answers=np.concatenate(answers), truncated=truncated)
+
+
+def _in_parts(ask: Callable[[Any], BatchReply], items: Any, size: int) -> BatchReply:
+    return join_replies([ask(items[start : start + size]) for start in range(0, len(items), size)])
 
 
 def _output_problem(outputs: NDArray[Any], shape: tuple[int, int], may_be_missing: bool) -> tuple[str, str, str] | None:

@@ -9,7 +9,7 @@ The keys of the replica's hardware and price are not options of the member, so t
 from __future__ import annotations
 
 from collections.abc import Mapping
-from typing import Any, Self
+from typing import Any, Literal, Self
 
 from pydantic import Field, StrictBool, model_validator
 
@@ -49,6 +49,16 @@ class DeploymentOptions(FrozenModel):
         if (self.application is None) == (self.bound is None):
             raise ValueError("must have either `application` or `bound`")
         return self
+
+
+class ReplicaSettings(FrozenModel):
+    """The settings of a running deployment, with the names and defaults of Ray Serve."""
+
+    version: Literal[1] = 1
+    num_gpus: float = 0.0
+    num_cpus: float = 1.0
+    max_ongoing_requests: int = 5
+    max_queued_requests: int = -1
 
 
 def is_deployment(entry: object) -> bool:

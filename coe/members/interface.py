@@ -13,6 +13,7 @@ from numpy.typing import NDArray
 
 from coe.cost.gpu_time import Work
 from coe.errors import Unavailable
+from coe.members.devices.fitness import GpuFitness
 from coe.members.preprocessing import Step
 from coe.types import IntArray, Member, Probabilities, Tokens
 from coe.types.variants import Variant
@@ -65,6 +66,7 @@ class Runner(ABC):
             wrong order.
         variant: The precision of the loaded network, and its engine on a GPU.
         decodes_in_threads: Whether the runner preprocesses the items of a batch in its device's threads.
+        compares_in_place: Whether `compare_with_pipeline` needs no second copy of the model.
     """
 
     only_answers = False
@@ -73,6 +75,7 @@ class Runner(ABC):
     is_by_name = False
     variant = Variant()
     decodes_in_threads = False
+    compares_in_place = True
 
     @abstractmethod
     def load(self) -> None:
@@ -214,6 +217,10 @@ class Runner(ABC):
         """
         raise NotImplementedError
 
+    def assumed_reading(self) -> str:
+        """Return one raw output so far and its reading, if that rests on an assumed order of the classes."""
+        return ""
+
     def notes(self) -> list[str]:
         """Return warnings about the loaded model's files."""
         return []
@@ -291,14 +298,14 @@ class Runner(ABC):
         """
         del batch_size
 
-    def left_on_cpu(self, batch: Batch) -> str:
-        """Find a tensor that would stay on the CPU if the network were moved to a GPU.
+    def gpu_fitness(self, batch: Batch) -> GpuFitness:
+        """Test on a CPU whether the model would run on a GPU. This must work before `load`.
 
         Args:
             batch: The inputs to run the network on.
 
         Returns:
-            A description of the tensor, or an empty string if none is known.
+            The verdict and its reason.
         """
         del batch
-        return ""
+        return GpuFitness(verdict="not checked", reason="its runner has no test")

@@ -12,6 +12,7 @@ from __future__ import annotations
 
 import functools
 import hashlib
+import io
 import lzma
 import os
 import pickle
@@ -24,7 +25,7 @@ from contextlib import contextmanager, suppress
 from dataclasses import replace
 from pathlib import Path
 from types import ModuleType
-from typing import Any
+from typing import IO, Any
 
 from coe.errors import InvalidInput, Problem, model_location
 from coe.members.code import imported, imported_module, model_files
@@ -75,6 +76,14 @@ def verified(name: str, options: Mapping[str, Any], base_dir: Path, where: str) 
             break
     remedy = "it was not loaded. Restore the file, or change `sha256` if you trust this one"
     raise InvalidInput(Problem(where, f"{name} must match the hash in `sha256`", found, remedy))
+
+
+def open_verified(name: str, options: Mapping[str, Any], base_dir: Path, where: str) -> IO[bytes]:
+    """Open a file like `verified`. One that needs no hash is streamed, which saves a copy in memory."""
+    if options.get("sha256") is None and not is_elsewhere(name):
+        with suppress(OSError):  # reported below
+            return resolved(name, base_dir).open("rb")
+    return io.BytesIO(verified(name, options, base_dir, where))
 
 
 @contextmanager

@@ -48,6 +48,9 @@ class OutputStore:
     def add(self, x: NDArray[Any], answers: IntArray, probs: Probabilities) -> None:
         """Receive the outputs for some rows."""
 
+    def add_reading(self, reading: str) -> None:
+        """Receive `Runner.assumed_reading` after the model has run."""
+
     def finish(self) -> None:
         """Store what is left, at the end of a run or after an error."""
 
@@ -141,6 +144,8 @@ def predict(
                     progress((column + 1) * n - len(left) + part.stop, n * m)
         finally:
             store.finish()
+        if len(left):
+            store.add_reading(runner.inner.assumed_reading())
 
         own = answers[:, column]
         if (labelled := data.y >= 0).any():

@@ -12,7 +12,7 @@ import numpy as np
 from numpy.typing import NDArray
 
 from coe.members.base import make_runner
-from coe.members.runners.deployment_runner import DeploymentRunner
+from coe.members.runners.deployment_runner import DeploymentRunner, Overloaded
 from coe.types import Member, Pool
 
 BATCH_SIZES = (1, 2, 4, 8, 16, 32, 64)
@@ -37,13 +37,21 @@ def time_deployment(member: Member, pool: Pool, folder: Path, rows: NDArray[Any]
         def time_once(size: int) -> float:
             replicas = max(1, runner.count_replicas())
             batches = [checked.inputs(rows[rng.integers(len(rows), size=size)]) for _ in range(replicas)]
-            return batch_seconds(runner.call_paced(batches)[1])
+            try:
+                return batch_seconds(runner.call_paced(batches)[1])
+            except Overloaded:
+                if size > 1 and not runner.options.batch:
+                    raise
+                return batch_seconds(runner.call_paced(batches[:1])[1])  # one call takes one replica
 
         time_once(1)  # connects, and starts a deployment that has scaled to zero
 
         seconds: dict[int, float] = {}
         for size in BATCH_SIZES:
-            seconds[size] = float(f"{median(time_once(size) for _ in range(RUNS)):.3g}")
+            try:
+                seconds[size] = float(f"{median(time_once(size) for _ in range(RUNS)):.3g}")
+            except Overloaded:  # the service could not send such batches either
+                break
             if size > 1 and 2 * seconds[size // 2] < MIN_GAIN * seconds[size]:
                 break
     return seconds

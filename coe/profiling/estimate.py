@@ -39,6 +39,7 @@ from coe.errors import InvalidInput, Problem
 from coe.members.base import Batch, Checked, as_inputs, make_runner
 from coe.members.code import fingerprint
 from coe.members.devices.assignment import CPU, placed_on
+from coe.members.devices.fitness import GpuFitness
 from coe.members.devices.local_hardware import cpu_name
 from coe.members.preprocessing import apply_steps
 from coe.members.remote import resolved
@@ -111,7 +112,10 @@ def estimated_profiles(
     members = [m for m in pool.members if hosted_model(m, prices) is None]
     times = []
     for member in members:
-        times.append(core_times(member, pool, Path(folder), sample, max_seconds / len(members)))
+        measured = core_times(member, pool, Path(folder), sample, max_seconds / len(members))
+        if measured.uses_gpu:
+            measured = with_fitness(measured, gpu_fitness(member, pool, Path(folder), sample))
+        times.append(measured)
         if progress is not None:
             progress(len(times), len(members))
     if not all(one.uses_gpu for one in times) and all(offer.accelerators_per_node for offer in prices.offers):
@@ -289,14 +293,25 @@ def _for_gpus(runner: Checked, sample: Batch, host_s: float) -> dict[str, Any]:
     """The fields of `CoreTimes` that estimates for GPUs need. host_s: of this machine for one item, beside the network."""
     rows = runner.inputs(representative(sample, COUNTED_ROWS))
     copy_s = rows[0].nbytes / COPY_BYTES_PER_S if rows.dtype.kind in "fiu" else 0.0
-    found: dict[str, Any] = {
+    return {
         "host_item_s": copy_s + (host_s * core_speed() / VCPU_CORES if host_s else 0.0),
         "decodes_in_threads": runner.inner.decodes_in_threads,
         "gpu_passes": runner.inner.gpu_passes(runner.inputs(sample), ESTIMATED_BATCH_SIZES),
     }
-    with placed_on(CPU), contextlib.suppress(Exception):  # this only serves a warning
-        found["left_on_cpu"] = runner.inner.left_on_cpu(rows)
-    return found
+
+
+def gpu_fitness(member: Member, pool: Pool, folder: Path, sample: NDArray[Any]) -> GpuFitness:
+    """Test whether a model would run on a GPU. An error of the test itself gives `not checked`."""
+    with placed_on(CPU), contextlib.closing(make_runner(member, pool, folder)) as runner:
+        try:
+            return runner.inner.gpu_fitness(runner.inputs(representative(as_inputs(sample, pool), 2)))
+        except Exception as error:  # the user's code may raise anything
+            return GpuFitness(verdict="not checked", reason=f"the test raised {type(error).__name__}")
+
+
+def with_fitness(times: CoreTimes, fitness: GpuFitness) -> CoreTimes:
+    """Return times from which no GPU is estimated if the model fails there."""
+    return times.model_copy(update={"uses_gpu": False}) if fitness.verdict == "fails" else times
 
 
 def time_batches(

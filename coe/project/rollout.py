@@ -258,5 +258,5 @@ def missing_nodes_remedy() -> str:
 def _ways_to_get_nodes() -> str:
     return (
         f"generate cluster files with `{Command('plan', '--write', 'cluster')}`, "
-        f"or run everything on this machine with `{Command('up', '--local')}`"
+        f"or, if this machine can run every model, use `{Command('up', '--local')}`"
     )

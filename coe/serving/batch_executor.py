@@ -7,14 +7,14 @@ import os
 import re
 import sys
 import time
-from collections.abc import Callable, Sequence
+from collections.abc import Callable
 from functools import partial
-from itertools import accumulate
 from statistics import median
 
 import numpy as np
 
 from coe.members.base import Batch, BatchReply, Checked
+from coe.members.checked import join_replies
 from coe.members.devices.assignment import CPU, Device, is_out_of_memory
 from coe.members.interface import ServerLost
 from coe.router.queries import DeviceLost, MemberReply
@@ -166,7 +166,7 @@ def _with_retries(attempt: Attempt, batch: Batch) -> BatchReply:
     log.warning("a batch of %d ran out of memory; retrying in halves", len(batch))
     if len(batch) == 2:
         return _one_by_one(attempt, batch)
-    return _joined([_with_retries(attempt, half) for half in np.array_split(batch, 2)])
+    return join_replies([_with_retries(attempt, half) for half in np.array_split(batch, 2)])
 
 
 def _one_by_one(attempt: Attempt, batch: Batch) -> BatchReply:
@@ -184,13 +184,4 @@ def _one_by_one(attempt: Attempt, batch: Batch) -> BatchReply:
 
     answered = next(filter(None, replies))
     missing_vote = BatchReply(np.full_like(answered.probs, np.nan))
-    return _joined([reply or missing_vote for reply in replies])
-
-
-def _joined(replies: Sequence[BatchReply]) -> BatchReply:
-    probs = [reply.probs for reply in replies]
-    answers = [reply.probs.argmax(axis=1) if reply.answers is None else reply.answers for reply in replies]
-
-    starts = accumulate(map(len, probs), initial=0)
-    truncated = [start + row for reply, start in zip(replies, starts, strict=False) for row in reply.truncated]
-    return BatchReply(np.concatenate(probs), answers=np.concatenate(answers), truncated=truncated)
+    return join_replies([reply or missing_vote for reply in replies])

@@ -10,6 +10,7 @@
 from __future__ import annotations
 
 import asyncio
+import logging
 from concurrent.futures import ThreadPoolExecutor
 from functools import partial
 from pathlib import Path
@@ -31,6 +32,8 @@ from coe.serving.pipeline import build_pipeline
 from coe.serving.replica_server import PredictBatch, ReplicaServer
 from coe.serving.transport import Address
 from coe.types import ApiPrice, Offer, Placement, Pool
+
+log = logging.getLogger("coe.member")
 
 
 class MemberReplica:
@@ -86,10 +89,15 @@ class MemberReplica:
     def _load_model(self, name: str) -> Checked:
         """Load and warm up one model, and run its self-check."""
         alone = self._placement.model_copy(update={"member": name, "shared": ()})
-        runner = loaded(self._pool, alone, self._base_dir, self._device)
+        alerts: list[str] = []
+        runner = loaded(self._pool, alone, self._base_dir, self._device, alerts.append)
+        for alert in alerts:
+            log.warning("%s", alert)
 
         if alert := check_outputs(runner, self._pool, alone, self._base_dir, self._device):
-            self._self_check_alerts[name] = alert
+            alerts.append(alert)
+        if alerts:
+            self._self_check_alerts[name] = " ".join(alerts)
         return runner
 
     # --- Called by the routers ----------------------------------------------------------------------------------------

@@ -2,7 +2,12 @@
 
 from __future__ import annotations
 
+import ctypes
+import gc
 import logging
+import sys
+from collections.abc import Callable
+from dataclasses import replace
 from pathlib import Path
 
 from coe.cluster.labels import simulated_device
@@ -17,6 +22,10 @@ from coe.types import Member, Offer, Placement, Pool
 
 log = logging.getLogger("coe.member")
 
+
+MEMORY_MARGIN = 0.1
+"""An allowance for what estimates of GPU memory leave out: fragmentation, and the workspaces of libraries."""
+_MORE_MEMORY = "measure its memory with coe plan --measure, or give it a larger share under `placement`"
 
 WARM_SIZES = 64
 """The size up to which every batch size is warmed up on a GPU. Above it, only the largest is."""
@@ -46,21 +55,69 @@ def loaded_on(device: Device | None, member: Member, pool: Pool, base_dir: Path)
     with placed_on(device):
         runner = make_runner(member, pool, base_dir)
         runner.load()
+    _release_freed_memory()
 
     if device is not None and device.gpu and member.traits.is_user_code and (reason := own_code_problem(device)):
         raise unusable(member.name, device, reason)
     return runner
 
 
-def loaded(pool: Pool, placement: Placement, base_dir: str, device: Device | None = None) -> Checked:
-    """Return the runner of a placement's model, loaded and past its slow first calls."""
+def _release_freed_memory() -> None:
+    """Return freed memory to the system. glibc would keep the copy of the weights that ONNX Runtime has parsed."""
+    if sys.platform == "linux" and (trim := getattr(ctypes.CDLL(None), "malloc_trim", None)):
+        trim(0)
+
+
+def loaded(
+    pool: Pool,
+    placement: Placement,
+    base_dir: str,
+    device: Device | None = None,
+    alert: Callable[[str], None] = log.warning,
+) -> Checked:
+    """Return the runner of a placement's model, loaded and past its slow first calls.
+
+    Its planned GPU memory may be an estimate. If that is too little, the model gets smaller batches, and as a last
+    resort `MEMORY_MARGIN` more. `alert` is told of both.
+    """
+    try:
+        return _start(pool, placement, base_dir, device, alert)
+    except Exception as error:
+        if device is None or device.limit_bytes is None or not is_out_of_memory(error):
+            raise
+
+    gc.collect()  # frees the weights of the first attempt
+    memory_share = min(1.0, (1 + MEMORY_MARGIN) * (device.memory_share or device.share))
+    runner = _start(pool, placement, base_dir, replace(device, memory_share=memory_share), alert)
+    alert(
+        f"{placement.member} takes up to {MEMORY_MARGIN:.0%} more GPU memory on {placement.node_type} than planned, "
+        f"which its neighbors may lack. To correct the plan, {_MORE_MEMORY}."
+    )
+    return runner
+
+
+def _start(
+    pool: Pool, placement: Placement, base_dir: str, device: Device | None, alert: Callable[[str], None]
+) -> Checked:
     member = pool.member(placement.member)
     runner = loaded_on(device, member, pool, Path(base_dir or "."))
 
-    if result := runner.compare():  # this node may have another device, engine or library
+    # A second copy of the model may not fit on this node. `check_outputs` compares with stored outputs instead.
+    if runner.inner.compares_in_place and (result := runner.compare()):
         log.info("%s %s", member.name, result)
-    if member.traits.needs_warm_up:
-        _warm_up(runner, pool, placement, device or CPU)
+    if not member.traits.needs_warm_up:
+        return runner
+
+    size = placement.batch_size
+    while not _warm_up(runner, pool, member.name, size, device or CPU):
+        size //= 2
+
+    if size < placement.batch_size:
+        runner.max_batch_size = size
+        alert(
+            f"{member.name} runs batches of {size} on {placement.node_type}, because the planned "
+            f"{placement.batch_size} do not fit in its GPU memory. It may be slower than planned: {_MORE_MEMORY}."
+        )
     return runner
 
 
@@ -92,9 +149,12 @@ def check_outputs(runner: Checked, pool: Pool, placement: Placement, base_dir: s
     return alert
 
 
-def _warm_up(runner: Checked, pool: Pool, placement: Placement, device: Device) -> None:
-    """Run each batch size that has a slow first call. On a GPU every size has, and the largest one must fit."""
-    largest = placement.batch_size
+def _warm_up(runner: Checked, pool: Pool, name: str, largest: int, device: Device) -> bool:
+    """Run each batch size that has a slow first call, as all have on a GPU. Return whether they fit in its memory.
+
+    Raises:
+        Unavailable: The model cannot use its GPU, or not even one item fits.
+    """
     if not device.gpu and runner.inner.variant.engine != "compile":
         largest = 1
 
@@ -106,11 +166,12 @@ def _warm_up(runner: Checked, pool: Pool, placement: Placement, device: Device) 
                 runner.inner.warm_up_lengths(largest)
         except Exception as error:  # a function may read JSON, say, which the synthetic item is not
             if device.gpu and is_out_of_memory(error):
-                remedy = "measure its memory with coe plan --measure, or give it a larger share under `placement`"
-                share = device.memory_share or device.share
-                reason = f"a batch of {size} does not fit in {share:g} of its memory; {remedy}"
-                raise unusable(placement.member, device, reason) from error
+                if largest > 1:
+                    return False
+                reason = f"one item does not fit in {device.memory_share or device.share:g} of its memory"
+                raise unusable(name, device, f"{reason}; {_MORE_MEMORY}") from error
             if device.gpu and is_gpu_error(error):
-                raise unusable(placement.member, device, error_line(error)) from error
-            log.warning("skipped the warm-up of %s, which fails on a synthetic input: %s", placement.member, error)
-            return
+                raise unusable(name, device, error_line(error)) from error
+            log.warning("skipped the warm-up of %s, which fails on a synthetic input: %s", name, error)
+            break
+    return True

@@ -81,6 +81,13 @@ class StandIn(TorchFunctionMode):
             return self._allocate(moved) if goes_here else moved
         if is_here and name == "numpy":
             raise TypeError("can't convert cuda:0 device type tensor to numpy")
+        if is_here and name in ("_pack_padded_sequence", "_pad_packed_sequence"):
+            if self._holds(args[1]):
+                raise RuntimeError("'lengths' argument should be a 1D CPU int64 tensor, but got 1D cuda:0 Long tensor")
+            values, sizes = func(*args, **kwargs)
+            return self._allocate(values), sizes
+        if name in ("gru", "lstm"):  # the batch sizes of a packed sequence stay on the CPU
+            tensors = [tensor for tensor in tensors if tensor.is_floating_point()]
         if is_here and name not in ("__getitem__", "copy_") and any(t.dim() and not self._holds(t) for t in tensors):
             raise RuntimeError("Expected all tensors to be on the same device, but found cuda:0 and cpu")
         try:

@@ -78,10 +78,10 @@ def test_estimates_are_the_same_from_a_slower_laptop_and_count_activations(
 
 
 def test_check_names_a_tensor_that_stays_on_the_cpu(tmp_path: Path) -> None:
-    assert "net will not start on a GPU: the tensor spread stays" in " ".join(
+    assert "net may be slower on a GPU than estimated: the tensor spread stays" in " ".join(
         str(project(tmp_path, {"torch": "gpu_nets:Scaled"}).check()).split()
     )
-    assert "will not start" not in str(project(tmp_path, SIGN).check())
+    assert "slower on a GPU" not in str(project(tmp_path, SIGN).check())
 
 
 def test_float16_is_suggested_and_then_certified_against_float32(

@@ -72,7 +72,8 @@ def test_a_model_of_the_hub_answers_on_a_gpu_as_its_pipeline(tmp_path: Path, req
     request.getfixturevalue("gpu")
     member = member_from("net", {"transformers": "m", "precision": "float16"}, tmp_path)
     pool = Pool(classes=tiny_models.NAMES, input_shape=(1,), input_dtype="text", members=(member,))
-    runner = loaded(pool, placement(), str(tmp_path), WHOLE)  # which compares the two
+    runner = loaded(pool, placement(), str(tmp_path), WHOLE)
+    assert runner.compare().startswith("matches")
     assert (runner.inner._task.device, runner.inner._task.dtype) == ("cuda", torch.float16)
     assert runner.memory_gib() > 0
 
@@ -165,12 +166,39 @@ def test_a_graph_runs_on_the_gpu_or_says_which_provider_it_lacks(tmp_path: Path)
 
 
 @pytest.mark.usefixtures("gpu")
-def test_every_batch_size_is_warm_and_the_largest_must_fit_in_the_share(tmp_path: Path) -> None:
+def test_every_batch_size_is_warm(tmp_path: Path) -> None:
     pool = pool_of(tmp_path, "Wide")
     loaded(pool, placement(8, 0.125), str(tmp_path), SMALL)
     assert sys.modules["gpu_nets"].SIZES == [8, 1, 2, 3, 4, 5, 6, 7]
-    with pytest.raises(Unavailable, match="a batch of 64 does not fit in 0.125 of its memory"):
-        loaded(pool, placement(64, 0.125), str(tmp_path), SMALL)
+
+
+@pytest.mark.usefixtures("gpu")
+def test_a_replica_starts_with_the_batch_that_fits_and_raises_an_alert(tmp_path: Path) -> None:
+    alerts: list[str] = []
+    runner = loaded(pool_of(tmp_path, "Wide"), placement(64, 0.125), str(tmp_path), SMALL, alerts.append)
+    sizes = sys.modules["gpu_nets"].SIZES
+    sizes.clear()
+
+    reply = BatchExecutor("node", SMALL, ITEMS[:1]).run(runner, np.tile(ITEMS, (20, 1)))
+
+    assert reply.probs.argmax(axis=1).tolist() == [1, 0] * 20
+    assert sizes == [16, 16, 8]
+    assert ["runs batches of 16" in alert for alert in alerts] == [True]
+
+
+@pytest.mark.usefixtures("gpu")
+def test_weights_may_exceed_their_planned_memory_only_by_the_margin(tmp_path: Path) -> None:
+    alerts: list[str] = []
+    device = replace(SMALL, memory_gib=4.25)  # 32 MiB, or 86 with the margin
+
+    def start(mib: int) -> Any:
+        pool = pool_of(tmp_path, "Sign", options={"spare": mib * 2**18})
+        return loaded(pool, placement(), str(tmp_path), device, alerts.append)
+
+    assert start(40).predict(ITEMS).argmax(axis=1).tolist() == [1, 0]
+    assert ["10% more GPU memory" in alert for alert in alerts] == [True]
+    with pytest.raises(torch.OutOfMemoryError):
+        start(100)
 
 
 @pytest.mark.usefixtures("gpu")
@@ -182,9 +210,9 @@ def test_a_batch_that_runs_out_of_memory_is_halved(tmp_path: Path) -> None:
 
 
 @pytest.mark.usefixtures("gpu")
-def test_a_module_that_leaves_a_tensor_on_the_cpu_does_not_start(tmp_path: Path) -> None:
-    with pytest.raises(Unavailable, match="same device"):
-        loaded(pool_of(tmp_path, "Scaled"), placement(), str(tmp_path), WHOLE)
+def test_a_module_that_leaves_a_tensor_on_the_cpu_is_repaired(tmp_path: Path) -> None:
+    runner = loaded(pool_of(tmp_path, "Scaled"), placement(), str(tmp_path), WHOLE)
+    assert runner.predict(ITEMS).argmax(axis=1).tolist() == [1, 0]
 
 
 @pytest.mark.usefixtures("gpu")

@@ -5,7 +5,8 @@ import torch
 from torch import nn
 
 from coe.errors import InvalidInput
-from coe.members.runners.torch_files import for_inference
+from coe.members.runners.torch_files import for_inference, whole_module
+from coe.types import Member
 
 pytestmark = pytest.mark.slow
 
@@ -36,3 +37,15 @@ def test_layers_without_a_training_behavior_are_accepted(layer):
 
     rows = torch.rand(5, 3, 4)
     torch.testing.assert_close(module(rows), layer.eval()(rows))
+
+
+def test_a_batch_above_the_exported_range_runs_in_parts(tmp_path):
+    layer = nn.Linear(4, 2)
+    shapes = ({0: torch.export.Dim("batch", max=32)},)
+    torch.export.save(torch.export.export(layer, (torch.ones(2, 4),), dynamic_shapes=shapes), tmp_path / "net.pt2")
+    member = Member(name="net", weights="net.pt2", options={"pickle": True})
+
+    module = for_inference(whole_module(member, tmp_path, "cpu"), "model 'net'")
+
+    rows = torch.rand(65, 4)
+    torch.testing.assert_close(module(rows), layer(rows))

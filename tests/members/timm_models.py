@@ -19,8 +19,10 @@ from PIL import Image
 
 from coe.data import images
 from coe.members.base import make_runner
+from coe.members.devices.fitness import RUNS
 from coe.members.hub.image_processor import ImageProcessor
 from coe.members.preprocessing import apply_steps
+from coe.profiling.estimate import gpu_fitness
 from coe.types import Member, Pool
 from tests.members.hub_case import close, downloaded, own_cache  # noqa: F401
 from tests.members.tiny_models import NAMES, answers
@@ -65,3 +67,23 @@ def test_a_model_of_timm_answers_as_in_a_pipeline(tmp_path: Path) -> None:
     picture = Image.fromarray(waves[0].round().astype(np.uint8))
     (best,) = transformers.pipeline("image-classification", model=name, revision=commit, device="cpu", top_k=1)(picture)
     assert model.predict(waves.round()).max() == pytest.approx(best["score"], abs=1e-5)
+
+
+@pytest.mark.parametrize(
+    "name",
+    [
+        "resnet18",
+        "mobilenetv3_small_050",
+        "efficientnet_b0",
+        "convnext_atto",
+        "vit_tiny_patch16_224",
+        "levit_128s",
+        "regnetx_002",
+        "swin_tiny_patch4_window7_224",
+    ],
+)
+def test_a_timm_network_passes_the_gpu_fitness_test(tmp_path: Path, name: str) -> None:
+    member = Member(name="m", model="timm:create_model", options={"model_name": name, "num_classes": 2})
+    pool = Pool(classes=("a", "b"), input_shape=(3, 224, 224), members=(member,))
+
+    assert gpu_fitness(member, pool, tmp_path, np.zeros((2, 3, 224, 224), np.float32)) == RUNS

@@ -15,6 +15,7 @@ from coe.members.base import make_runner
 from coe.members.devices.assignment import Device, placed_on
 from coe.members.interface import ServerLost
 from coe.planner.packing import pack_nodes
+from coe.project.classifiers.check import local_start
 from coe.project.classifiers.serve.serve_config import write_cluster_files
 from coe.project.consent import of_members
 from coe.report.pricing.baseline import compare
@@ -349,3 +350,10 @@ def test_cluster_files_name_an_api_key_without_holding_it(tmp_path, monkeypatch)
     assert not any(
         b"not-for-files" in path.read_bytes() for path in (tmp_path / "cluster").rglob("*") if path.is_file()
     )
+
+
+def test_a_server_for_gpus_is_not_advised_on_a_machine_without_one(tmp_path, monkeypatch):
+    project = on_gpus(tmp_path, cascade=["large"])
+    monkeypatch.setattr(local_start.local_hardware, "visible_gpus", list)
+
+    assert local_start.local_obstacle(project.plan(), project.profiles()) == "large needs a GPU"

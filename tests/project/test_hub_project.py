@@ -18,10 +18,12 @@ from coe.deploy.smoke_check import _difference
 from coe.errors import InvalidInput
 from coe.members.hub.tokenizing import TextEncoder
 from coe.profiling.estimate import core_times
+from coe.project.classifiers.deployable import deployable
+from coe.project.classifiers.serve.check_samples import sample_files
 from coe.project.classifiers.stages import hub_models
 from coe.project.project import Project
 from coe.project.proposal import proposal
-from coe.serving.model_loading import loaded
+from coe.serving.model_loading import check_outputs, loaded
 from tests.members.tiny_models import NAMES, alone, photos, saved, texts, vit
 
 pytestmark = [pytest.mark.slow, pytest.mark.xdist_group("hub")]
@@ -49,7 +51,9 @@ def labelled(folder: Path, meant: Any = NAMES, **config: Any) -> np.ndarray:
     return probs
 
 
-def test_check_and_every_replica_compare_with_the_pipeline(tmp_path: Path, monkeypatch: pytest.MonkeyPatch) -> None:
+def test_check_compares_with_the_pipeline_and_replicas_with_stored_outputs(
+    tmp_path: Path, monkeypatch: pytest.MonkeyPatch
+) -> None:
     """The data lack the class b, which the service answers all the same."""
     probs = labelled(tmp_path, ("a", None, "c"))
     monkeypatch.setattr("coe.project.classifiers.stages.timings.TIMING_S", 0.1)
@@ -63,10 +67,15 @@ def test_check_and_every_replica_compare_with_the_pipeline(tmp_path: Path, monke
     certified = project(tmp_path, "m: m").predictions()
     assert not _difference("m", certified.probs[0, 0] + 0.001, certified)
     assert "the probability of 'b' from the certified" in _difference("m", np.array([0, 0, 1]), certified)["m"]
+    for name, text in sample_files(deployable(project(tmp_path, "m: m")), check.plan, print).texts.items():
+        (tmp_path / name).parent.mkdir(exist_ok=True)
+        (tmp_path / name).write_text(text)
     right = TextEncoder.encode
     monkeypatch.setattr(TextEncoder, "encode", lambda self, items: right(self, [text[:-1] for text in items]))
-    with pytest.raises(InvalidInput, match="must match its pipeline.*a synthetic item"):
-        loaded(pool, placement, str(tmp_path))
+    with monkeypatch.context() as patch:
+        patch.delattr("coe.members.hub.tasks.Task._pipeline")  # which would load a second copy
+        runner = loaded(pool, placement, str(tmp_path))
+    assert "failed its self-check" in check_outputs(runner, pool, placement, str(tmp_path), None)
     with pytest.raises(InvalidInput, match=r"differs on the item '\d+', got [\d.]+ for '.' instead of"):
         project(tmp_path, "other: m").check()
 

@@ -17,6 +17,7 @@ from coe.members.base import make_runner
 from coe.members.runners import deployment_runner
 from coe.members.shorthand import member_from
 from coe.profiling.deployments import batch_seconds, time_deployment
+from coe.project.classifiers.stages import replica_settings
 from coe.project.classifiers.stages.deployments import Deployments
 from coe.project.classifiers.stages.observations import store_observations
 from coe.report.pricing.bill import price_usage
@@ -53,6 +54,7 @@ class FakeApplication:
     calls: list = field(default_factory=list)
     pauses_s: list = field(default_factory=list)
     now_s: float = 0.0
+    settings: object = None
 
     def call(self, batches):
         items = [item for batch, _ in batches for item in batch]
@@ -83,6 +85,7 @@ def application(monkeypatch):
     monkeypatch.setattr(deployment_runner, "import_path", lambda *_: connect)
     monkeypatch.setattr(deployment_runner, "time", fake)
     monkeypatch.setattr(Deployments, "can_compare_with_log", Deployments.is_approved)
+    monkeypatch.setattr(replica_settings, "_read_from_cluster", lambda _: fake.settings)
     return fake
 
 

@@ -11,6 +11,7 @@ from ray import serve
 
 import coe
 from coe.cluster.deployment_client import Target
+from coe.deploy.deployment_access import running_settings
 from coe.errors import Unavailable
 from coe.members.base import make_runner
 from coe.members.shorthand import member_from
@@ -178,3 +179,20 @@ def test_a_bound_deployment_runs_and_ends_with_its_cascade(ports, tmp_path):
         serve.delete("shop")
 
     wait_until(lambda: not own_applications())
+
+
+def test_the_settings_are_read_and_a_short_queue_gets_every_row(ports, tmp_path):
+    del ports
+    limited = sign_deployment().options(max_ongoing_requests=2, max_queued_requests=3)
+    serve.run(limited.bind(), name="limited", route_prefix=None)
+
+    try:
+        with runner_for(tmp_path, application="limited", method="classify") as runner:
+            runner.load()
+            answers = runner.predict(np.tile(ITEMS, (8, 1))).argmax(axis=1)
+            settings = running_settings(runner.inner.member)
+    finally:
+        serve.delete("limited")
+
+    assert answers.tolist() == [0, 1, 1] * 8
+    assert (settings.num_cpus, settings.max_ongoing_requests, settings.max_queued_requests) == (0, 2, 3)

@@ -92,6 +92,8 @@ HEAVY = {
         "coe/members/images/geometry.py",
         "coe/members/devices/float16_on_cpu.py",
         "coe/members/devices/torch_device.py",
+        "coe/members/devices/torch_fitness.py",
+        "coe/members/devices/torch_repairs.py",
         "coe/members/images/torch_images.py",
         "coe/members/devices/torch_work.py",
         "coe/deploy/profile.py",

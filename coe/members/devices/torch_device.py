@@ -1,21 +1,15 @@
-"""torch on the device that a model is placed on: the choice, its limits, and mistakes that only a GPU would show."""
+"""torch on the device that a model is placed on: the choice and its limits."""
 
 from __future__ import annotations
 
 import warnings
-from contextlib import suppress
 from typing import Any
 
 import torch
-from torch.utils._python_dispatch import TorchDispatchMode
-from torch.utils._pytree import tree_leaves
 
 from coe.cost.gpu_time import LEAST_CAPABILITY
 from coe.members.devices.assignment import GIB, SIMULATE, driver_problem, placed, unusable
 from coe.types.variants import Precision
-
-_MAY_MIX = ("copy_", "index", "index_put", "index_put_")
-"""Operations that CUDA allows with tensors on both devices."""
 
 
 def gpu_problem(precision: Precision = "float32") -> str:
@@ -78,39 +72,3 @@ def guard_embeddings(module: Any) -> None:
     for part in module.modules():
         if type(part) in (torch.nn.Embedding, torch.nn.EmbeddingBag):  # subclasses may take other inputs
             part.register_forward_pre_hook(check)
-
-
-def left_on_cpu(module: Any, inputs: Any) -> str:
-    """The name of a tensor that `Module.to` leaves behind and `forward` mixes with the input; empty where none is found.
-
-    The module is moved to the `meta` device, which has no values: the search ends where `forward` needs one.
-    """
-    mixing = _Mixing()
-    with suppress(Exception), torch.no_grad():
-        module = module.to("meta")
-        if isinstance(inputs, tuple):  # positional and keyword arguments
-            args, kwargs = inputs
-        else:
-            args, kwargs = ((), inputs) if isinstance(inputs, dict) else ((inputs.to("meta"),), {})
-        with mixing:
-            module(*args, **kwargs)
-    if mixing.tensor is None:
-        return ""
-    for path, part in module.named_modules():
-        for name, value in vars(part).items():
-            tensors = [leaf for leaf in tree_leaves(value) if isinstance(leaf, torch.Tensor)]
-            if any(each.untyped_storage() is mixing.tensor.untyped_storage() for each in tensors):
-                return f"the tensor {'.'.join(filter(None, (path, name)))}"
-    return f"a tensor of shape {list(mixing.tensor.shape)} created in forward"
-
-
-class _Mixing(TorchDispatchMode):  # type: ignore[misc]
-    """A mode that keeps the first CPU tensor that meets one on `meta`."""
-
-    tensor: Any = None
-
-    def __torch_dispatch__(self, func: Any, _types: Any, args: Any = (), kwargs: Any = None) -> Any:
-        tensors = [leaf for leaf in tree_leaves((args, kwargs)) if isinstance(leaf, torch.Tensor)]
-        if self.tensor is None and any(t.is_meta for t in tensors) and func.overloadpacket.__name__ not in _MAY_MIX:
-            self.tensor = next((t for t in tensors if t.is_cpu and t.dim()), None)
-        return func(*args, **(kwargs or {}))

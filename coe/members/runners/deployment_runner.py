@@ -22,15 +22,21 @@ from coe.errors import InvalidInput, Problem, Unavailable, did_you_mean, model_l
 from coe.members.base import Batch, Runner
 from coe.members.deployment_entry import options_of
 from coe.members.pickles import load_function, loading, verified
-from coe.members.runners.function_runner import CallableRunner
+from coe.members.runners.output_reader import OutputReader
 from coe.types import Member, Pool, Probabilities
 from coe.utils.plugins import import_path
 
 ITEMS_AT_ONCE = 16
 """The most items that a running application gets at a time, except while it is timed."""
 MAX_ATTEMPTS = 3
+BACKOFF_S = 1.0
+"""The least pause after Serve has rejected a call because its queue is full."""
 _CONNECTOR = "coe.deploy.deployment_access:open_deployment"
 """Imported on first use, like the runners themselves, because it needs Ray."""
+
+
+class Overloaded(Unavailable):
+    """A deployment's queue cannot take so many calls at once."""
 
 
 class Connection(Protocol):
@@ -47,7 +53,7 @@ class DeploymentRunner(Runner):
     """Calls a deployment through a Serve handle.
 
     A running application also serves its own clients, so each group of calls is followed by a pause as long as itself.
-    The pace thus falls whenever the application slows down.
+    The pace thus falls whenever the application slows down. Under backpressure, the groups are halved too.
     """
 
     def __init__(self, member: Member, pool: Pool, base_dir: Path) -> None:
@@ -57,12 +63,13 @@ class DeploymentRunner(Runner):
         self._base_dir = base_dir
         self._where = model_location(member.name)
 
-        self._as_function = CallableRunner(member, pool, base_dir)
-        self.in_order = self._as_function.in_order
+        self._reader = OutputReader(member, pool)
+        self.in_order = self._reader.in_order
 
         self._resources = ExitStack()
         self._connection: Connection | None = None
         self._next_call_s = 0.0
+        self._items_at_once = ITEMS_AT_ONCE
 
     def load(self) -> None:
         """Connect to the running application, or start the bound deployment until `close`."""
@@ -81,15 +88,20 @@ class DeploymentRunner(Runner):
 
     def predict(self, batch: Batch) -> Probabilities:
         """Return the deployment's probabilities; its classes as certainties."""
-        outputs = []
-        for start in range(0, len(batch), ITEMS_AT_ONCE):
-            outputs += self.call_paced([batch[start : start + ITEMS_AT_ONCE]])[0]
+        outputs: list[Any] = []
+        while len(outputs) < len(batch):
+            group = batch[len(outputs) : len(outputs) + self._items_at_once]
+            try:
+                outputs += self.call_paced([group])[0]
+            except Overloaded:
+                self._items_at_once = len(group) // 2
         return self.to_probabilities(outputs)
 
     def call_paced(self, batches: Sequence[Batch]) -> tuple[list[Any], list[float]]:
         """Send batches at once, after the pause that is due, and return each item's output and seconds.
 
         Raises:
+            Overloaded: Serve has rejected some of several calls.
             Unavailable: A call has failed in every attempt.
         """
         assert self._connection is not None, "call load() first"
@@ -104,9 +116,14 @@ class DeploymentRunner(Runner):
             if not errors:
                 return outputs, seconds
 
-        raise Unavailable(
-            f"{self._where}: {len(errors)} of {len(outputs)} items failed: {errors[0]}. {self._how_it_is_called()}"
-        )
+            is_full = any(str(error).startswith("BackPressureError") for error in errors)
+            if is_full:
+                self._next_call_s = max(self._next_call_s, time.monotonic() + attempt * BACKOFF_S)
+                if len(batches if self.options.batch else outputs) > 1:
+                    raise Overloaded(f"{self._where}: {errors[0]}")
+
+        remedy = "Raise its `max_queued_requests`, or try again later" if is_full else self._how_it_is_called()
+        raise Unavailable(f"{self._where}: {len(errors)} of {len(outputs)} items failed: {errors[0]}. {remedy}")
 
     def _how_it_is_called(self) -> str:
         if self.options.call is not None:
@@ -144,13 +161,17 @@ class DeploymentRunner(Runner):
         """Convert the outputs of some items."""
         values = [self._value_of(output) for output in outputs]
         try:
-            probs = self._as_function.to_probabilities(values, len(values))
+            probs = self._reader.read(values, len(values))
         except ValueError as error:
             rule = "must return a class, or one probability per class"
             raise InvalidInput(Problem(self._where, rule, repr(values[0])[:80])) from error
 
-        self.in_order = self._as_function.in_order
+        self.in_order = self._reader.in_order
         return probs
+
+    def assumed_reading(self) -> str:
+        """Return the first output that was read by position, and its reading."""
+        return self._reader.assumed_reading
 
     def _value_of(self, output: Any) -> Any:
         """Return the part of one item's output that a function would have returned."""
@@ -174,7 +195,7 @@ class DeploymentRunner(Runner):
 
     def _is_read_by_name(self, output: Any) -> bool:
         is_classifier = self.member.score is None and not self._pool.labels
-        return is_classifier and self._as_function.named_outputs.accepts(output)
+        return is_classifier and self._reader.names.accepts(output)
 
     def _propose_key(self, output: Mapping[Any, Any]) -> str:
         """Return a remedy. It never proposes a bare number, which may be the probability of either class."""
@@ -182,7 +203,7 @@ class DeploymentRunner(Runner):
             return similar
 
         for key, value in output.items():
-            is_class = isinstance(value, str) and self._as_function.named_outputs.column_of(value) is not None
+            is_class = isinstance(value, str) and self._reader.names.column_of(value) is not None
             if is_class or self._is_read_by_name(value):
                 return f"name it, as in `output: {key}`"
 

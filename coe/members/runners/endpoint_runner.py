@@ -13,6 +13,7 @@ say which they have, and take their only input by any name: then the items are s
 reply. Rows of a table are sent as a tensor for each column, or as one of numbers where the model takes that.
 
 The output is probabilities or logits, (items, classes), or the answers themselves, (items,), as names or numbers of classes.
+It may also name its classes: as one output per class, or as JSON (`coe.members.runners.named_outputs`).
 Tensors are sent in binary where the endpoint supports it.
 """
 
@@ -21,6 +22,7 @@ from __future__ import annotations
 import json
 import os
 from collections.abc import Sequence
+from contextlib import suppress
 from pathlib import Path
 from typing import Any
 
@@ -29,12 +31,13 @@ import numpy as np
 from numpy.typing import NDArray
 from pydantic import Field, ValidationError
 
-from coe.data.labels import Scores, known_by_order, listed, named, pool_classes, spread, with_names
+from coe.data.labels import listed
 from coe.data.records import as_numbers
 from coe.data.tensor_bytes import DTYPES, decoded, encoded, is_fractional
 from coe.errors import InvalidInput, Problem, Unavailable, model_location
 from coe.members.base import Batch, Runner
 from coe.members.column_tensors import DATATYPES, TABLE, ColumnTensors
+from coe.members.runners.output_reader import OutputReader
 from coe.types import FrozenModel, Member, Pool, Positive, Probabilities
 
 JSON_BYTES = "Inference-Header-Content-Length"
@@ -92,7 +95,7 @@ class EndpointRunner(Runner):
         self._output: dict[str, Any] | None = None
         """The output to ask for; None where only the replies say which there are."""
         self._is_binary = False
-        self._scores = Scores()
+        self._reader = OutputReader(member, pool, self._options.classes, accepts_logits=True)
         self.in_order = pool.classes
 
     def load(self) -> None:
@@ -113,7 +116,8 @@ class EndpointRunner(Runner):
             self._input = self._fitting_input(self._stated_inputs(described))
         else:
             self._columns = ColumnTensors(described, self._pool, self._where)
-        self._output = self._fitting_output(model["outputs"]) if model.get("outputs") else None
+        outputs = model.get("outputs")
+        self._output = self._fitting_output(outputs) if outputs and not self._class_outputs(outputs) else None
         server = self._client.get(self._url.partition("/v2/models/")[0] + "/v2")
         offered = self._json(server).get("extensions", ()) if server.is_success else ()
         self._is_binary = "binary_tensor_data" in offered
@@ -153,7 +157,17 @@ class EndpointRunner(Runner):
 
     def _fitting_output(self, outputs: Sequence[dict[str, Any]]) -> dict[str, Any]:
         """The output to read: one number per class, or else the answers."""
+        if readable := self._readable(outputs):
+            return readable[0]
+
         classes, named = len(self._pool.classes), self._options.output
+        shown = ", ".join(f"{o['name']} {o['datatype']} {o['shape']}" for o in outputs)
+        rule = f"the model must return numbers of shape [-1, {classes}], one per class, or answers of shape [-1]"
+        raise self._invalid(rule, shown, f"output: {named} cannot be read" if named else "")
+
+    def _readable(self, outputs: Sequence[dict[str, Any]]) -> list[dict[str, Any]]:
+        """Return the outputs that can be read alone, the most informative first."""
+        classes = len(self._pool.classes)
         ranked = []
         for output in outputs:
             shape, datatype = [int(n) for n in output["shape"]], output["datatype"]
@@ -164,35 +178,50 @@ class EndpointRunner(Runner):
             else:
                 continue
             ranked.append((rank, output))
-        ranked = [r for r in ranked if named in (None, r[1]["name"])]
-        if not ranked:
-            shown = ", ".join(f"{o['name']} {o['datatype']} {o['shape']}" for o in outputs)
-            rule = f"the model must return numbers of shape [-1, {classes}], one per class, or answers of shape [-1]"
-            raise self._invalid(rule, shown, f"output: {named} cannot be read" if named else "")
-        return min(ranked, key=lambda r: r[0])[1]
+        ranked.sort(key=lambda pair: pair[0])
+        return [output for _, output in ranked if self._options.output in (None, output["name"])]
 
     def predict(self, batch: Batch) -> Probabilities:
         """The endpoint's probabilities, the softmax of its logits, or certainties for its answers."""
-        output, values = self._answered(np.asarray(batch))
+        result = self._answered(np.asarray(batch))
+        probs = self._reader.read(result, len(batch))
+        self.in_order = self._reader.in_order
+        return probs
+
+    def assumed_reading(self) -> str:
+        """Return the first output that was read by position, and its reading."""
+        return self._reader.assumed_reading
+
+    def _class_outputs(self, outputs: Sequence[dict[str, Any]]) -> list[str]:
+        """Return the outputs that each hold the probability of the class of their name, if only they can be read."""
+        names = [
+            output["name"]
+            for output in outputs
+            if is_fractional(output["datatype"])
+            and list(output["shape"][1:]) in ([], [1])
+            and self._reader.names.column_of(output["name"]) is not None
+            and self._options.output in (None, output["name"])
+        ]
+        return names if self._reader.names.covers_classes(names) and not self._readable(outputs) else []
+
+    def _by_item(self, output: dict[str, Any], values: NDArray[Any], count: int) -> Any:
+        """Arrange an output's flat values as a function would have returned them."""
         classes = len(self._pool.classes)
         if is_fractional(output["datatype"]):
-            if values.size != len(batch) * classes:
+            if values.size != count * classes:
                 raise self._invalid(f"must return {classes} numbers per item", str(values.shape))
-            probs = self._scores.probabilities(values.reshape(len(batch), classes))
-            if self._options.classes is None:
-                return probs
-            columns = pool_classes(range(classes), self._pool, self._where, self._options.classes)
-            self.in_order = tuple(self._pool.classes[column] for column in columns)
-            return spread(probs, columns, classes)
-        if values.size != len(batch):
-            raise self._invalid("must return one answer per item", str(values.shape))
-        names = with_names(values, self._options.classes, self._where)
-        if self._options.classes is None:
-            self.in_order = known_by_order(names.tolist(), np.arange(classes), self._pool)
-        return named(names, self._pool, self._where)
+            return values.reshape(count, classes).astype(np.result_type(values, np.float32))
 
-    def _answered(self, items: NDArray[Any]) -> tuple[dict[str, Any], NDArray[Any]]:
-        """The output for a batch, and its values, flat."""
+        if values.size != count:
+            raise self._invalid("must return one answer per item", str(values.shape))
+        with suppress(ValueError, TypeError):  # MLServer sends a pipeline's outputs as JSON
+            parsed = list(map(json.loads, values.tolist()))
+            if all(map(self._reader.names.accepts, parsed)):
+                return parsed
+        return values if values.dtype.kind in "iu" else values.astype(np.str_)
+
+    def _answered(self, items: NDArray[Any]) -> Any:
+        """Send a batch, and return its outputs for the reader."""
         request, body = self._inputs(items)
         wanted = self._options.output if self._output is None else self._output["name"]
         if wanted is not None:
@@ -202,7 +231,7 @@ class EndpointRunner(Runner):
         text, headers = json.dumps(request).encode(), {"Content-Type": "application/json"}
         if body:
             headers = {"Content-Type": "application/octet-stream", JSON_BYTES: str(len(text))}
-        return self._read(self._sent("POST", f"{self._url}/infer", content=text + body, headers=headers))
+        return self._read(self._sent("POST", f"{self._url}/infer", content=text + body, headers=headers), len(items))
 
     def _inputs(self, items: NDArray[Any]) -> tuple[dict[str, Any], bytes]:
         """A request with the inputs for a batch, and the bytes that follow it."""
@@ -218,8 +247,8 @@ class EndpointRunner(Runner):
         values = (flat if datatype == "BYTES" else flat.astype(DTYPES[datatype])).tolist()
         return {"inputs": [{**tensor, "data": [None if value != value else value for value in values]}]}, b""
 
-    def _read(self, response: httpx.Response) -> tuple[dict[str, Any], NDArray[Any]]:
-        """The requested output and its values; without a request, the one that can be read."""
+    def _read(self, response: httpx.Response, count: int) -> Any:
+        """Return the requested output by item; without a request, the one that can be read."""
         end = int(response.headers.get(JSON_BYTES, len(response.content)))
         binary, values = response.content[end:], dict[str, NDArray[Any]]()
         try:
@@ -229,6 +258,8 @@ class EndpointRunner(Runner):
                 given = decoded(binary[:size], output["datatype"]) if size else np.array(output["data"])
                 values[output["name"]] = given.reshape(-1)
                 binary = binary[size:]
+            if self._output is None and (names := self._class_outputs(outputs)):
+                return {name: values[name].reshape(count) for name in names}
             chosen = self._output or self._fitting_output(outputs)
         except (ValueError, KeyError, TypeError, AttributeError) as error:
             found = f"{type(error).__name__}: {error}"
@@ -237,7 +268,7 @@ class EndpointRunner(Runner):
             ) from error
         if chosen["name"] not in values:
             raise Unavailable(f"{self._where}: {self._url} did not return the output '{chosen['name']}'")
-        return chosen, values[chosen["name"]]
+        return self._by_item(chosen, values[chosen["name"]], count)
 
     def _json(self, response: httpx.Response) -> dict[str, Any]:
         try:

@@ -22,29 +22,18 @@ import numpy as np
 
 from coe.data.images import MIN_DECODED_SIDE, BadPicture, decode, decoded_pixels, is_large
 from coe.data.input_tensors import split_tensors
-from coe.data.labels import both_classes, is_one_output, named
 from coe.data.records import as_dicts
-from coe.errors import InvalidInput, Remedy, model_location
 from coe.members.base import Batch, BatchReply, Runner
 from coe.members.code import imported
 from coe.members.pickles import load_function, pickled_files
 from coe.members.preprocessing import Step
-from coe.members.runners.function_labels import function_scores
-from coe.members.runners.named_outputs import NamedOutputs
-from coe.members.scores import UnexpectedScore, score_cut
-from coe.storage.proposed_keys import ModelKeys
+from coe.members.runners.output_reader import OutputReader
 from coe.types import Member, Pool, Probabilities
 
 MAX_CALL_PIXELS = 32_000_000
 """The limit for the images of one call together. A larger image gets a call of its own."""
 MAX_SHARED_PIXELS = 4_000_000
 """A larger image is not decoded ahead of its call, because a whole batch of them could take gigabytes."""
-
-_ONE_OUTPUT_REMEDY = Remedy(
-    "if it is a logit, return scipy.special.expit(logits); if it is a score with a cut, add ",
-    ModelKeys(threshold=0.5, score="raw"),
-    " with that cut to its entry",
-)
 
 
 class CallableRunner(Runner):
@@ -58,9 +47,8 @@ class CallableRunner(Runner):
         self._pool = pool
         self._base_dir = base_dir
         self._function: Callable[..., Any] | None = None
-        self._cut = score_cut(member, pool)
-        self.named_outputs = NamedOutputs(pool, model_location(member.name))
-        self.in_order = pool.classes if self._cut is None and not pool.labels else ()
+        self._reader = OutputReader(member, pool)
+        self.in_order = self._reader.in_order
         self._min_side = MIN_DECODED_SIDE if member.preprocessing == "fast" else None
 
     def load(self) -> None:
@@ -138,27 +126,13 @@ class CallableRunner(Runner):
 
     def to_probabilities(self, result: Any, count: int) -> Probabilities:
         """Convert what the function returned for `count` items."""
-        if self._pool.labels:
-            return function_scores(result, self._member)
+        probs = self._reader.read(result, count)
+        self.in_order = self._reader.in_order
+        return probs
 
-        if self._cut is None and isinstance(result, list | tuple) and result and self.named_outputs.accepts(result[0]):
-            if self.named_outputs.names_a_class(result[0]):
-                self.in_order = ()
-            return self.named_outputs.read(result)
-
-        found = np.asarray(result)
-        where = model_location(self._member.name)
-        if self._cut is not None:
-            return self._cut.probabilities(found)
-        if found.dtype.kind == "f" and is_one_output(found.shape, self._pool):
-            try:
-                return both_classes(found, where, _ONE_OUTPUT_REMEDY)
-            except InvalidInput as error:
-                raise UnexpectedScore(error.problems) from None
-        if found.shape != (count,) or found.dtype.kind not in "UOiu":
-            return found
-        self.in_order = ()
-        return named(found, self._pool, where)
+    def assumed_reading(self) -> str:
+        """Return the first output that was read by position, and its reading."""
+        return self._reader.assumed_reading
 
     def close(self) -> None:
         """Nothing to free."""

@@ -1,4 +1,4 @@
-"""Reads the outputs of functions and deployments that name their classes, whatever the order of those.
+"""Reads the outputs that name their classes, whatever the order of those.
 
 An item's output has one of these forms:
 
@@ -9,7 +9,7 @@ An item's output has one of these forms:
 
 from __future__ import annotations
 
-from collections.abc import Mapping, Sequence
+from collections.abc import Iterable, Mapping, Sequence
 from numbers import Real
 from typing import Any
 
@@ -31,9 +31,11 @@ class NamedOutputs:
     Args:
         pool: The pool, whose classes are the columns.
         where: The model, for errors.
+        order: The classes that a pipeline's ``LABEL_0``, ``LABEL_1`` and so on stand for, if not the pool's.
     """
 
-    def __init__(self, pool: Pool, where: str) -> None:
+    def __init__(self, pool: Pool, where: str, order: Sequence[str] | None = None) -> None:
+        self._aliases = {f"LABEL_{number}": name for number, name in enumerate(order or ())}
         self._pool = pool
         self._where = where
 
@@ -44,6 +46,11 @@ class NamedOutputs:
         """Return the column of the class that a key names, if any."""
         name = spelled(key)
         return self._columns.get(name, self._columns.get(name.casefold()))
+
+    def covers_classes(self, keys: Iterable[object]) -> bool:
+        """Return whether the keys name all classes, or one of two."""
+        columns = set(map(self.column_of, keys)) - {None}
+        return len(columns) == len(self._pool.classes) or (bool(columns) and len(self._pool.classes) == 2)
 
     def accepts(self, output: Any) -> bool:
         """Return whether one item's output has one of the forms."""
@@ -65,7 +72,8 @@ class NamedOutputs:
         classes = self._pool.classes
 
         if scores := _pipeline_scores(output):
-            columns = pool_classes(list(scores), self._pool, self._where).tolist()
+            names = [self._aliases.get(label, label) for label in scores]
+            columns = pool_classes(names, self._pool, self._where).tolist()
             by_column = dict(zip(columns, scores.values(), strict=True))
             is_complete = len(by_column) == len(classes)
             return by_column if is_complete else {max(by_column, key=by_column.__getitem__): 1.0}

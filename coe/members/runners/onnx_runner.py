@@ -46,6 +46,7 @@ from coe.errors import InvalidInput, Problem, Unavailable, model_location
 from coe.members.base import Batch, BatchReply, Runner
 from coe.members.code import weight_files
 from coe.members.devices.assignment import CPU, placed_on, spare_threads
+from coe.members.devices.fitness import GpuFitness, graph_fitness
 from coe.members.devices.onnx_session import counted, session_of
 from coe.members.images.geometry import Geometry, Pixels, stack_channels_first
 from coe.members.images.options import IMAGE_OPTIONS, cropped_pool, image_options, read_geometry, states_geometry
@@ -200,6 +201,11 @@ class OnnxRunner(Runner):
         """The operations of the graph."""
         inputs = self.input_arrays(batch)
         return counted(self._path, lambda session: session.run(None, inputs), len(batch))
+
+    def gpu_fitness(self, batch: Batch) -> GpuFitness:
+        """Judge the graph's operators."""
+        del batch
+        return graph_fitness(node.op_type for node in read_nodes(self._path).values())
 
     def _opened(self) -> Any:
         """A session of ONNX Runtime with the graph."""

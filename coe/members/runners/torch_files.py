@@ -6,7 +6,6 @@ code, and is loaded like any pickle (`coe.members.pickles`).
 
 from __future__ import annotations
 
-import io
 import re
 import sys
 import warnings
@@ -28,6 +27,8 @@ from coe.types import Member
 
 WRAPPERS = ("state_dict", "model_state_dict", "model", "net")
 """Keys under which checkpoints hold the weights, beside the optimizer's state."""
+_UNLIMITED_ROWS = 2**15
+"""torch derives larger bounds by itself, which no batch reaches."""
 _OF_TRAINING = re.compile(r"loss|criterion|metric|(class|pos)_weight", re.IGNORECASE)
 
 
@@ -52,7 +53,7 @@ def checkpoint_weights(path: Path, where: str) -> dict[str, Any]:
         others = torch.serialization.get_unsafe_globals_in_checkpoint(path) if zipfile.is_zipfile(path) else []
         stand_ins = [(type("Skipped", (_Skipped,), {}), name) for name in others]
         with torch.serialization.safe_globals(stand_ins), warnings.catch_warnings(action="ignore"):
-            found = torch.load(path, map_location="cpu", weights_only=True)
+            found = torch.load(path, map_location="cpu", weights_only=True, mmap=zipfile.is_zipfile(path))
     except FileNotFoundError:
         raise
     except Exception as error:  # torch raises many kinds
@@ -77,9 +78,12 @@ def whole_module(member: Member, base_dir: Path, device: str) -> Any:
         raise InvalidInput(
             Problem(where, "needs `model`, or the option pickle if `weights` contains a whole module", name)
         )
-    file = io.BytesIO(pickles.verified(name, member.options, base_dir, where))
     hint = f"was it saved with the installed torch version, {torch.__version__}?"
-    with pickles.loading(name, member, base_dir, hint), warnings.catch_warnings(action="ignore"):
+    with (
+        pickles.open_verified(name, member.options, base_dir, where) as file,
+        pickles.loading(name, member, base_dir, hint),
+        warnings.catch_warnings(action="ignore"),
+    ):
         parts = zipfile.ZipFile(file).namelist() if zipfile.is_zipfile(file) else []
         file.seek(0)
         if name.endswith(".pt2") or any(part.endswith("archive_format") for part in parts):
@@ -126,7 +130,14 @@ def for_inference(module: Any, where: str) -> Any:
         raise InvalidInput(
             Problem(where, "must have a dynamic batch size, or a batch size of 1", f"a fixed size of {size}", remedy)
         )
-    return _RowByRow(module) if type(size) is int else module
+    max_rows = _upper_bound(size, module) if isinstance(size, torch.SymInt) else size
+    return module if max_rows is None else _InParts(module, max_rows)
+
+
+def _upper_bound(size: Any, module: Any) -> int | None:
+    """Return the `max` of an exported module's dynamic dimension, if it has one."""
+    bounds = getattr(module, "range_constraints", {}).get(size.node.expr)
+    return int(bounds.upper) if bounds is not None and bounds.upper < _UNLIMITED_ROWS else None
 
 
 def _is_in_training_mode(node: Any) -> bool:
@@ -143,17 +154,26 @@ def _is_in_training_mode(node: Any) -> bool:
     return bool(arguments.get("p") or arguments.get("dropout")) or arguments.get("running_mean") is not None
 
 
-class _RowByRow(torch.nn.Module):  # type: ignore[misc]
-    def __init__(self, inner: Any) -> None:
+class _InParts(torch.nn.Module):  # type: ignore[misc]
+    """Divides a batch among calls of at most `max_rows`."""
+
+    def __init__(self, inner: Any, max_rows: int) -> None:
         super().__init__()
         self.inner = inner
+        self.max_rows = max_rows
 
     def forward(self, *args: Any, **kwargs: Any) -> Any:
         batch = Arguments(args, kwargs)
-        return torch.cat([self._run_row(batch, row) for row in range(len(tree_leaves(batch)[0]))])
+        rows = len(tree_leaves(batch)[0])
+        if rows <= self.max_rows:
+            return batch_logits(self.inner, batch, rows)
 
-    def _run_row(self, batch: Arguments, row: int) -> Any:
-        return batch_logits(self.inner, map_tensors(lambda tensor: tensor[row : row + 1], batch), 1)
+        starts = range(0, rows, self.max_rows)
+        return torch.cat([self._run_part(batch, start) for start in starts])
+
+    def _run_part(self, batch: Arguments, start: int) -> Any:
+        part = map_tensors(lambda tensor: tensor[start : start + self.max_rows], batch)
+        return batch_logits(self.inner, part, len(tree_leaves(part)[0]))
 
 
 def ends_with_sigmoid(module: Any, inputs: Any) -> bool:

@@ -10,12 +10,13 @@ Image files are preprocessed as the member's `image` describes (`coe.members.ima
 
 from __future__ import annotations
 
+import logging
 import time
 from collections.abc import Callable, Mapping, Sequence
 from contextlib import closing
 from functools import partial
 from pathlib import Path
-from typing import Any
+from typing import Any, TypeVar
 
 import numpy as np
 
@@ -26,6 +27,7 @@ from coe.errors import InvalidInput, Problem, Unavailable, model_location
 from coe.members.base import Batch, BatchReply, Runner, blank_batch
 from coe.members.code import fingerprint, imported
 from coe.members.devices.assignment import CPU, compute_threads, placed_on, spare_threads
+from coe.members.devices.fitness import RUNS, GpuFitness
 from coe.members.images.options import cropped_pool, image_options, read_geometry
 from coe.members.images.steps import ImagePipeline, crop_steps
 from coe.members.label_scores import checked_scores, sigmoid_scores, single_label_error
@@ -42,7 +44,7 @@ try:
     from safetensors import SafetensorError
     from safetensors.torch import load_file
 
-    from coe.members.devices import torch_device, torch_work
+    from coe.members.devices import torch_device, torch_fitness, torch_repairs, torch_work
     from coe.members.devices.float16_on_cpu import evaluation_mode
     from coe.members.hub import engines
     from coe.members.images.torch_images import Normalization
@@ -52,6 +54,7 @@ try:
         as_arguments,
         batch_logits,
         forward_signature,
+        is_exported,
         logits_of,
         map_tensors,
         preprocess_batch,
@@ -59,6 +62,10 @@ try:
     )
 except ImportError as error:
     raise Unavailable(f"runner 'torch' needs torch and safetensors ({error}): pip install torch safetensors") from error
+
+log = logging.getLogger("coe.member")
+
+T = TypeVar("T")
 
 GIB = 2**30
 SLOW_BATCH_S = 0.1
@@ -86,6 +93,7 @@ class TorchRunner(Runner):
         self._device = "cpu" if is_graph else torch_device.chosen_device(member.name, self.variant.precision)
         self._module: Any = None
         self._call: Any = None
+        self._is_repaired = False
         self._logits = Logits()
 
         self._preprocess: Callable[[Any], Any] | None = None
@@ -126,12 +134,7 @@ class TorchRunner(Runner):
     def load(self) -> None:
         """Build the module and load its weights; `InvalidInput` where the two do not fit."""
         torch.set_num_threads(compute_threads())
-        module = self.module(self._device)
-        if self._pool.tensors:
-            self._signature = forward_signature(module)
-        if self._member.precision is not None:
-            module = module.to(self._dtype)
-        self._module = torch_files.for_inference(module.to(self._device), self._where)
+        self._module = self._ready_module(self._device)
         self._mode = evaluation_mode(self._device, self._dtype, self.variant.engine)
 
         if self._member.preprocess is not None:
@@ -140,11 +143,26 @@ class TorchRunner(Runner):
             self.casts_integers = not self._accepts(self._pool.input_dtype) and self._accepts("float32")
         self._call = self._in_engine()
 
+    def _ready_module(self, device: str, *, retarget: bool = False) -> Any:
+        """Return a new module on a device, in the member's precision and in evaluation mode."""
+        module = self.module(device)
+        if retarget:
+            torch_repairs.retarget_script(module, device)
+        if self._pool.tensors:
+            self._signature = forward_signature(module)
+        if self._member.precision is not None:
+            module = module.to(self._dtype)
+        return torch_files.for_inference(module.to(device), self._where)
+
     def _accepts(self, dtype: str) -> bool:
         """Return whether the module runs on zeros of a type."""
-        try:
+
+        def run() -> None:
             with torch.inference_mode(), self._mode():
                 logits_of(self._module, self.input_tensor(blank_batch(self._pool, 2).astype(dtype)))
+
+        try:
+            self._with_repair(run)
         except Exception:  # the user's code may raise anything
             return False
         return True
@@ -215,12 +233,57 @@ class TorchRunner(Runner):
         with torch.inference_mode():
             return torch_work.counted(self._module, lambda: batch_logits(self._module, inputs, len(batch)), len(batch))
 
-    def left_on_cpu(self, batch: Batch) -> str:
-        """A tensor that is neither parameter nor buffer, found with a second module on the `meta` device."""
-        if self.variant.engine in engines.IN_ONNXRUNTIME:  # the export has it as a constant
-            return ""
-        module = torch_files.for_inference(self.module(), self._where)
-        return torch_device.left_on_cpu(module, to_device(self.input_tensor(batch), "meta", torch.float32))
+    def gpu_fitness(self, batch: Batch) -> GpuFitness:
+        """Judge the module's operators, and then the devices of its tensors."""
+        if self.variant.engine in engines.IN_ONNXRUNTIME:  # the export records no devices
+            return RUNS
+
+        self.load()
+        module = self._module
+        inputs = self.input_tensor(batch)
+        run = partial(batch_logits, module, inputs, len(batch))
+
+        with torch.no_grad(), self._mode():
+            if (fitness := torch_fitness.operator_fitness(run)) != RUNS:
+                return fitness
+            if any(map(is_exported, module.modules())) and not self._member.model:  # loading maps its devices
+                return RUNS
+            if not isinstance(module, torch.jit.ScriptModule):
+                return torch_fitness.module_fitness(module, inputs, run)
+        return self._script_fitness(to_device(inputs, "meta", self._dtype), len(batch))
+
+    def _script_fitness(self, inputs: Any, items: int) -> GpuFitness:
+        """Judge TorchScript as a replica would run it: as it is, and else with its devices replaced."""
+
+        def judge(*, retarget: bool) -> GpuFitness:
+            module = self._ready_module("meta", retarget=retarget)
+            with torch.no_grad():
+                return torch_fitness.script_fitness(partial(batch_logits, module, inputs, items))
+
+        fitness = judge(retarget=False)
+        if fitness.verdict != "fails":
+            return fitness
+        if self._member.model:  # its factory may choose another device on a GPU node
+            return GpuFitness(verdict="not checked", reason=f"on this machine, {fitness.reason}")
+        return judge(retarget=True)
+
+    def _with_repair(self, run: Callable[[], T]) -> T:
+        """Call a function that builds an input and runs the module. If that mixes devices, repair it and try again."""
+        try:
+            return run()
+        except (RuntimeError, TypeError) as error:
+            if self._device != "cuda" or self._is_repaired or not torch_repairs.is_device_error(error):
+                raise
+
+        log.warning("%s has tensors on the wrong device, which are moved from now on", self._member.name)
+        self._is_repaired = True
+        if isinstance(self._module, torch.jit.ScriptModule) and not self._member.model:
+            self._module = self._call = None  # so that the GPU never holds two copies
+            self._module = self._ready_module(self._device, retarget=True)
+        else:
+            self._mode = torch_repairs.AlignDevices
+        self._call = self._module
+        return run()
 
     def _built(self) -> Any:
         factory = imported(self._member, self._base_dir)
@@ -255,7 +318,9 @@ class TorchRunner(Runner):
         """Softmax over the logits."""
         if self._images is not None:
             return self._images.classify(batch, self.classify_preprocessed).probs
+        return self._with_repair(partial(self._predict_timed, batch))
 
+    def _predict_timed(self, batch: Batch) -> Probabilities:
         started_s = time.process_time()
         inputs = self.input_tensor(batch)
         preprocessed_s = time.process_time()
@@ -267,7 +332,7 @@ class TorchRunner(Runner):
 
     def classify_preprocessed(self, inputs: Sequence[Any]) -> BatchReply:
         """Predict images that have passed through `preprocessing`."""
-        return BatchReply(self._run(self._normalize(inputs), len(inputs)))
+        return BatchReply(self._with_repair(lambda: self._run(self._normalize(inputs), len(inputs))))
 
     def _forward(self, inputs: Any, items: int) -> Any:
         assert self._module is not None, "call load() first"

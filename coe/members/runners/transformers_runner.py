@@ -28,10 +28,12 @@ from coe.data.records import as_dicts
 from coe.errors import Remedy, Unavailable
 from coe.members.base import Batch, BatchReply, Runner
 from coe.members.devices.assignment import compute_threads, placed
+from coe.members.devices.fitness import RUNS, GpuFitness, graph_fitness
 from coe.members.hub.replies import PROBES
 from coe.members.hub.source import Source
 from coe.members.hub.tokenizing import Sequences, TextCapacity
 from coe.members.preprocessing import Step
+from coe.members.runners.onnx_activation import read_nodes
 from coe.members.scores import not_a_score
 from coe.storage.proposed_keys import ModelKeys
 from coe.types import IntArray, Member, Pool, Probabilities
@@ -129,6 +131,7 @@ class TransformersRunner(Runner):
         task.network_s = self._busy_s = 0.0
         self.in_order = () if task.classes.is_confirmed else task.classes.in_order
         self.is_by_name = task.classes.is_by_name
+        self.compares_in_place = isinstance(task, LanguageModel) or self._source.graph is not None
 
     def predict(self, batch: Batch) -> Probabilities:
         """The probabilities that the model's pipeline gives, by the pool's classes."""
@@ -234,6 +237,16 @@ class TransformersRunner(Runner):
         """The operations of the network, without the steps before and after it."""
         with reading(self._source):
             return self._inspected().work(self._items(batch))
+
+    def gpu_fitness(self, batch: Batch) -> GpuFitness:
+        """Judge an exported graph's operators. Other models run only the library's own code, which supports GPUs."""
+        del batch
+        source = self._source
+        if source.graph is None:
+            return RUNS
+
+        source.fetch_weights()
+        return graph_fitness(node.op_type for node in read_nodes(source.folder / source.graph).values())
 
     def without_network(self) -> AbstractContextManager[None] | None:
         """Return the context for texts, whose part on the host is too small to be timed beside the network."""

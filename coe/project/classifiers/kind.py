@@ -38,7 +38,7 @@ if TYPE_CHECKING:
     from coe.project.classifiers.check.result import Check
     from coe.project.classifiers.project import ClassifierProject
     from coe.project.classifiers.serve.deployment import Deployment
-    from coe.project.folder import Notify, ProjectFolder
+    from coe.project.folder import Notify
     from coe.project.kind import Load, WhatIf
     from coe.project.running import RunningService
     from coe.report.types import Report
@@ -319,7 +319,10 @@ class Classifiers(ProjectKind):
         return charges_of(self.results, export, period)
 
 
-def _next_step(check: Check, project: ProjectFolder) -> str:
+def _next_step(check: Check, project: ClassifierProject) -> str:
+    from coe.project.classifiers.check.local_start import local_obstacle
+    from coe.project.classifiers.deployable import missing_data
+
     if check.is_choice_open:
         return "\nnext: choose in coe.yaml, as described above. Until then, coe up serves the more expensive plan"
 
@@ -334,6 +337,9 @@ def _next_step(check: Check, project: ProjectFolder) -> str:
     if running_applications(check.plan):
         deploy = Command("up", "--address", "ADDRESS")
         return f"{label}: {deploy}   (on your application's cluster), or {Command('plan')}   (details)"
+    if obstacle := local_obstacle(check.plan, None if missing_data(project) else project.profiles()):
+        write = Command("plan", "--write", "cluster")
+        return f"{label}: {write}   (files for a cluster, since {obstacle}), or {Command('plan')}   (details)"
     return f"{label}: {Command('up', '--local')}   (runs every model on this machine), or {Command('plan')}   (details)"
 
 

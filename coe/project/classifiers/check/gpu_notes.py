@@ -1,4 +1,4 @@
-"""The notes in `coe check` on a plan's GPUs: changed decisions, unmeasured rates, and what float16 would save."""
+"""The notes in `coe check` on a plan's GPUs: fitness, changed decisions, unmeasured rates, and float16's saving."""
 
 from __future__ import annotations
 
@@ -14,6 +14,7 @@ from coe.cost.estimate import CoreTimes, extended_to, gpu_of
 from coe.cost.gpu_rates import RATES
 from coe.errors import Command, Infeasible, InvalidInput
 from coe.members.base import BatchReply
+from coe.members.devices.fitness import GpuFitness
 from coe.profiling.estimate import profiles_on
 from coe.report.money import dollars, monthly
 from coe.scheduler.request import PlanRequest
@@ -25,6 +26,35 @@ from coe.types.tables import PredictionTable
 
 MIN_SAVING = 0.05
 """The smallest saving that is worth a note, as a fraction of the bill."""
+
+
+def fitness_notes(plan: Plan, model: str, fitness: GpuFitness, profiles: Profiles) -> Iterator[Note]:
+    """Yield the warning that follows from a model's fitness test, unless it was measured on its GPUs."""
+    devices = (plan.device(placement) for placement in plan.placements if model in placement.members)
+    on_gpus = [profiles.find(model, device.accelerator) for device in devices if device.accelerators_per_node]
+    if on_gpus and all(profile is not None and profile.origin == "measured" for profile in on_gpus):
+        return
+
+    if fitness.verdict == "fails" and on_gpus:
+        yield Note(
+            "gpu_unfit",
+            f"{model} is on a GPU because of `placement` or `timings`, but {fitness.reason}. Expect it to fail there, "
+            f"or to be as slow as on a CPU. Remove that entry, or {fitness.remedy}.",
+        )
+    elif fitness.verdict == "fails":
+        yield Note("gpu_unfit", f"{model} gets no GPU, because {fitness.reason}. To use one, {fitness.remedy}.")
+    elif fitness.verdict == "not checked" and on_gpus:
+        yield Note(
+            "gpu_not_checked",
+            f"Nothing shows yet that {model} runs on a GPU as planned: {fitness.reason}. To try it on your cluster, "
+            f"run: {Command('plan', '--measure', 'auto')}",
+        )
+    elif fitness.verdict == "runs" and fitness.reason:
+        yield Note(
+            "tensor_left_on_cpu",
+            f"{model} may be slower on a GPU than estimated: {fitness.reason}, so replicas copy it in every call. To "
+            f"avoid that, {fitness.remedy}. (Ignore this if your code chooses the GPU when it is imported.)",
+        )
 
 
 def changed_decisions(plan: Plan, certified: PredictionTable, reruns: Mapping[str, BatchReply], gpu: str) -> Note:

@@ -3,7 +3,7 @@
 from __future__ import annotations
 
 import math
-from collections.abc import Iterator, Mapping
+from collections.abc import Collection, Iterator, Mapping
 
 from coe.cost.capacity import IN_FLIGHT_PER_REPLICA
 from coe.cost.estimate import CoreTimes
@@ -12,7 +12,7 @@ from coe.cost.machines import gpus_here, is_here
 from coe.errors import Command
 from coe.members.devices import local_hardware
 from coe.profiling.timing_sample import SAMPLE_ROWS
-from coe.project.classifiers.check.gpu_notes import changed_decisions, float16_saving, unmeasured_gpus
+from coe.project.classifiers.check.gpu_notes import changed_decisions, fitness_notes, float16_saving, unmeasured_gpus
 from coe.project.classifiers.stages.deployments import measurement_file
 from coe.project.classifiers.stages.pipeline import Stages
 from coe.project.classifiers.stages.pricing import PROFILES_FILE
@@ -45,18 +45,15 @@ def timing_notes(project: ProjectFolder, stages: Stages, plan: Plan, request: Pl
             yield from server.notes(stages.timings.profiles().profiles)
 
     yield from _deployment_notes(project, plan, request)
+    yield from stages.pricing.deployments.notes(plan)
     yield from nodes.ignored_entry_notes()
-    yield from _unused_gpu_notes(project, stages, plan)
+
+    fitness = stages.timings.gpu_fitness()
+    yield from _unused_gpu_notes(project, stages, plan, [name for name in fitness if fitness[name].verdict == "fails"])
 
     if nodes.hardware.real_gpus:
-        for model in sorted(used_models & nodes.cpu_times.keys()):
-            tensor = nodes.cpu_times[model].left_on_cpu
-            if tensor:
-                yield Note(
-                    "tensor_left_on_cpu",
-                    f"{model} will not start on a GPU: {tensor} stays on the CPU. Use register_buffer, or create it "
-                    "on the input's device. (Ignore this if your code moves it to the GPU.)",
-                )
+        for model in sorted(used_models & fitness.keys()):
+            yield from fitness_notes(plan, model, fitness[model], request.profiles)
         yield from nodes.variant_notes(used_models)
         yield from unmeasured_gpus(plan, nodes.cpu_times)
         yield from _changed_decision_notes(stages, plan)
@@ -123,14 +120,14 @@ def _deployment_notes(project: ProjectFolder, plan: Plan, request: PlanRequest) 
             )
 
 
-def _unused_gpu_notes(project: ProjectFolder, stages: Stages, plan: Plan) -> Iterator[Note]:
+def _unused_gpu_notes(project: ProjectFolder, stages: Stages, plan: Plan, unfit: Collection[str]) -> Iterator[Note]:
     """Name each GPU that the plan leaves out, with the reason."""
     file = project.file
     hardware = stages.pricing.hardware
     unused = UnusedGpus(
         plan,
         stages.timings.profiles(),
-        stages.pricing.gpu_capable_members(),
+        [member for member in stages.pricing.gpu_capable_members() if member.name not in unfit],
         is_here=is_here(file.machines),
         is_pinned=bool(file.placement),
     )

@@ -47,7 +47,7 @@ def data_keys(project: ProjectFolder, sample: Reservoir, path: Path) -> dict[str
 
     # Repeated inputs are part of the traffic, so they count each time.
     data: dict[str, Any] = {"file": path.relative_to(project.folder).as_posix(), "sample": "traffic"}
-    if classes := settings.classes or _labels_from_rows(project):
+    if classes := settings.classes or _classes_from_rows(project):
         data["classes"] = list(classes)
     if settings.tensors:
         data["tensors"] = [tensor.model_dump(mode="json", exclude_defaults=True) for tensor in settings.tensors]
@@ -56,11 +56,15 @@ def data_keys(project: ProjectFolder, sample: Reservoir, path: Path) -> dict[str
     return data
 
 
-def _labels_from_rows(project: ProjectFolder) -> tuple[str, ...]:
-    """Return the order of a multi-label model's outputs if it was taken from the rows, which are being replaced."""
-    if not project.file.is_multi_label or missing_data(project):  # the first sample has written the order to `data`
+def _classes_from_rows(project: ProjectFolder) -> tuple[str, ...]:
+    """Return the classes or the order of labels if they were taken from the rows, which are being replaced."""
+    file = project.file
+    has_only_log = file.is_label_free and data_settings(project).answers is not None
+    if not (file.is_multi_label or has_only_log) or missing_data(project):  # the first sample has written them
         return ()
-    return assumed_order(project, Classifiers(project).results.stages.inputs.pool)
+
+    inputs = Classifiers(project).results.stages.inputs
+    return assumed_order(project, inputs.pool) if file.is_multi_label else inputs.classes_from_log
 
 
 def describe_sample(sample: Reservoir) -> str:

@@ -9,16 +9,17 @@ from typing import Any, NamedTuple
 
 from coe.cost import accelerators, machines
 from coe.cost.deployments import planned_timing, replica_capacity, share_of_node, with_capacity
-from coe.cost.fees import HOSTED, RAY_SERVE
+from coe.cost.fees import HOSTED, RAY_SERVE, deployment_placements
 from coe.errors import Command, InvalidInput, Problem
 from coe.members.code import fingerprint
-from coe.members.deployment_entry import REPLICA_KEYS, options_of
+from coe.members.deployment_entry import REPLICA_KEYS, ReplicaSettings, options_of
 from coe.members.runners.deployment_runner import ITEMS_AT_ONCE
 from coe.profiling.deployments import MAX_ITEMS_PER_REPLICA, time_deployment
 from coe.profiling.timing_sample import timing_sample
 from coe.project.cache import digest
 from coe.project.classifiers.keys.timings_key import imported_profiles, stated_timings
 from coe.project.classifiers.stages.inputs import Inputs, promise_settings
+from coe.project.classifiers.stages.replica_settings import limit_notes, read_settings
 from coe.project.file import FILE
 from coe.project.folder import ProjectFolder, Question, location, showing
 from coe.project.offers import catalog_of
@@ -30,12 +31,14 @@ from coe.types import (
     Member,
     NotNegative,
     Offer,
+    Plan,
     Positive,
     Prices,
     Profile,
     Profiles,
 )
 from coe.types.hardware import OWN_API_PRICE
+from coe.types.notes import Note
 from coe.types.plan_parts import deployment_api
 
 REPLICA = "replica"
@@ -48,7 +51,7 @@ class ReplicaKeys(FrozenModel):
     replica: str | dict[str, Any] | None = None
     """Its instance type, written as under `machines`."""
     gpus: NotNegative | None = None
-    """The GPUs of that type that it takes. The default is one."""
+    """The GPUs of that type that it takes. The default is a running application's `num_gpus`, or else one."""
     cpus: Positive | None = None
     """The vCPUs that it takes. The default is all of a type without GPUs."""
     usd_per_hour: Positive | None = None
@@ -67,6 +70,7 @@ class Deployments:
         self._project = project
         self._inputs = inputs
         self._approvals: dict[str, bool] = {}
+        self._settings: dict[str, ReplicaSettings | None] = {}
 
     @property
     def members(self) -> list[Member]:
@@ -104,6 +108,51 @@ class Deployments:
         from coe.deploy.deployment_access import has_cluster  # imports Ray
 
         return has_cluster() and self.is_approved(member)
+
+    # --- Settings in Ray Serve ----------------------------------------------------------------------------------------
+
+    def notes(self, plan: Plan) -> Iterator[Note]:
+        """Yield the warnings about settings that conflict with an entry or with the plan."""
+        for member in self.members:
+            settings = self._settings_of(member)
+            if settings is None:
+                continue
+
+            yield from self._gpu_notes(member, settings)
+            for placement in deployment_placements(plan):
+                if placement.member == member.name:
+                    profile = self.profile(member)
+                    calls = 1 if options_of(member).batch else profile.timings[-1].batch_size
+                    per_replica = 1 if profile.origin == "measured" else calls  # it was measured within its limit
+                    at_once = calls * (placement.servers or 1)
+                    yield from limit_notes(member.name, settings, per_replica=per_replica, at_once=at_once)
+
+    def _gpu_notes(self, member: Member, settings: ReplicaSettings) -> Iterator[Note]:
+        offer = self._rent(member).offer
+        if offer is None:
+            return
+
+        gpus, _ = self._resources(member, offer)
+        priced_gpus = min(1, offer.accelerators_per_node) if gpus is None else gpus
+        if priced_gpus != settings.num_gpus:
+            yield Note(
+                "deployment_settings",
+                f"A replica of {member.name} is priced with `gpus: {priced_gpus:g}` of {offer.node_type}, but has "
+                f"`num_gpus={settings.num_gpus:g}` in Ray Serve. Check `replica` and `gpus` in its entry.",
+            )
+
+    def _resources(self, member: Member, offer: Offer) -> tuple[float | None, float | None]:
+        """Return a replica's GPUs and vCPUs: as its entry states them, or else as it reserves them on a GPU node."""
+        keys = self._replica_keys(member)
+        settings = self._settings_of(member) if keys.gpus is None and offer.accelerators_per_node else None
+        if settings is None or not 0 < settings.num_gpus <= offer.accelerators_per_node:
+            return keys.gpus, keys.cpus
+        return settings.num_gpus, keys.cpus or min(settings.num_cpus, offer.vcpus)
+
+    def _settings_of(self, member: Member) -> ReplicaSettings | None:
+        if member.name not in self._settings:
+            self._settings[member.name] = read_settings(self._project.cache, member)
+        return self._settings[member.name]
 
     # --- Speed --------------------------------------------------------------------------------------------------------
 
@@ -227,7 +276,8 @@ class Deployments:
             return _Rent(keys.usd_per_hour, None)
 
         offer = self._offer(keys.replica or "", where)
-        usd_per_hour = offer.usd_per_hour * share_of_node(offer, keys.gpus, keys.cpus, where)
+        gpus, cpus = self._resources(member, offer)
+        usd_per_hour = offer.usd_per_hour * share_of_node(offer, gpus, cpus, where)
         if not usd_per_hour:
             raise InvalidInput(Problem(f"{where}.replica", "must have a price above 0", offer.node_type))
         return _Rent(usd_per_hour, offer)

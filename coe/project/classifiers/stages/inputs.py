@@ -10,7 +10,7 @@ from functools import cached_property, partial
 from pathlib import Path
 
 from coe.data.dataset import DataSet, content_hashes, positions_of, read_data
-from coe.data.labels import spelled
+from coe.data.labels import listed, spelled
 from coe.data.table_files import is_table, parts_by_content
 from coe.data.time_order import describe_time_order
 from coe.errors import CoeError, Command, InvalidInput, Problem, Remedy, gathered
@@ -27,6 +27,7 @@ from coe.project.classifiers.keys.remedy_lines import guarantee_line, with_proje
 from coe.project.classifiers.stages import hub_models, long_texts, multi_label
 from coe.project.classifiers.stages.input_dtype import rounding_notes, with_input_dtype
 from coe.project.classifiers.stages.input_options import infer_input_options, with_input_options
+from coe.project.classifiers.stages.log_classes import classes_in_log
 from coe.project.classifiers.stages.model_inputs import model_inputs, with_text_columns
 from coe.project.classifiers.stages.round_files import StoredRound, stored_round
 from coe.project.file import FILE, Data, Promise
@@ -64,6 +65,7 @@ class Inputs:
         labeled: Inputs | None = None,
     ) -> None:
         self._labeled = labeled
+        self._has_classes_from_log = False
         self._project = project
         self._reads_data_file = load_rows is None
         self._load_rows = load_rows or partial(read_rows, project)
@@ -102,6 +104,12 @@ class Inputs:
         pool = with_input_options(self._configured_pool, self._input_options)
         members = tuple(with_corrected_reading(member, pool) for member in pool.members)
         return pool.model_copy(update={"members": members, "token_limits": self.token_limits})
+
+    @property
+    def classes_from_log(self) -> tuple[str, ...]:
+        """The classes if they were taken from the log's replies, or else none."""
+        classes = self._configured_pool.classes
+        return classes if self._has_classes_from_log else ()
 
     @cached_property
     def token_limits(self) -> tuple[TokenLimit, ...]:
@@ -213,6 +221,13 @@ class Inputs:
                 member_from(member.name, project.file.models[member.name], project.folder)
             ):
                 yield from with_code("assumed_score_scale", [score_scale_note(member, project.folder)])
+        if classes := self.classes_from_log:
+            yield Note(
+                "classes_from_log",
+                f"The {len(classes):,} classes come from the log: {listed(classes)}. The service "
+                "gives no other answer. If one is missing or wrong, or the model needs another order, list them in "
+                "`data.classes`.",
+            )
         if self.pool.labels:
             yield from multi_label.label_notes(project, self.pool, self._file_rows)
         if project.file.is_label_free and project.file.prevalence and (self.rows.y >= 0).any():
@@ -252,7 +267,7 @@ class Inputs:
         return member.model_copy(update={"score": scale})
 
     def _classes_without_labels(self, pool: Pool) -> tuple[str, ...]:
-        """Return the class names from `data.classes`, or else from the reference model."""
+        """Return the class names from `data.classes`, or else from the reference model or its log."""
         project = self._project
         configured = data_settings(project).classes
         if configured:
@@ -265,6 +280,11 @@ class Inputs:
         labels = self._file_rows.classes or ()
         if all(name.isdecimal() for name in classes) and len(labels) >= max(2, len(classes)):
             classes = labels
+
+        cells = self._file_rows.logged
+        if len(classes) < 2 and reference.logged == "answers" and cells is not None:
+            classes = classes_in_log(cells[:, 0])
+            self._has_classes_from_log = True
 
         if len(classes) < 2:
             raise InvalidInput(self._no_classes_problem(reference.name))

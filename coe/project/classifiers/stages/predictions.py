@@ -10,7 +10,7 @@ from __future__ import annotations
 import functools
 import json
 import time
-from collections.abc import Callable, Iterator, Mapping
+from collections.abc import Callable, Iterable, Iterator, Mapping
 from contextlib import suppress
 from dataclasses import replace
 from functools import partial
@@ -21,9 +21,12 @@ from numpy.typing import NDArray
 
 from coe.data.dataset import DataSet
 from coe.data.images import has_16_bits
+from coe.data.labels import listed
 from coe.data.records import as_dicts
 from coe.errors import CoeError, InvalidInput, gathered
 from coe.members.checks import library_answers
+from coe.members.checks.batch_effects import batch_effect_notes
+from coe.members.checks.class_order import FEWEST_ROWS
 from coe.members.checks.majority import no_better_than_majority
 from coe.members.checks.one_class import one_class_warning
 from coe.members.checks.staleness import asked_again, without_rounding_changes
@@ -125,6 +128,12 @@ class Predictions:
         yield from prompted_models.reply_warnings(self._project, pool, data.x)
         yield from with_code("quantized_checkpoint", prompted_models.quantization_warnings(self._project, pool))
         yield from with_code("one_class_answers", self._one_class_warning(table))
+        yield from self._class_order_notes()
+
+        for member in self._inputs.pool.members:
+            if member.traits.loads_torch_module or member.traits.loads_onnx_graph:
+                test = partial(batch_effect_notes, member, pool, self._project.folder, data.x)
+                yield from self._test_notes("batches", member, test)
 
         for member in pool.members:
             if is_mlflow_uri(member.description):
@@ -150,6 +159,23 @@ class Predictions:
                 f"The images are 16-bit, and for {', '.join(from_hub)} every value above 255 is clipped to white, as "
                 "in transformers pipelines. If you rescaled them for training, save them rescaled, or wrap the model "
                 "in a function.",
+            )
+
+    def _class_order_notes(self) -> Iterator[Note]:
+        """Show how the reference model is read, if neither names nor labels confirm the order of its classes."""
+        file = self._project.file
+        pool = self._students.pool
+        if not file.is_label_free or file.reference not in file.models:
+            return
+
+        member = pool.member(file.reference)
+        are_positions = pool.classes == tuple(map(str, range(len(pool.classes))))
+        has_labels = (self._inputs.rows.y >= 0).sum() >= 4 * FEWEST_ROWS
+        if not are_positions and not has_labels and (reading := RowOutputs(self._project, pool, member).reading()):
+            yield Note(
+                "assumed_class_order",
+                f"{member.name} returned {reading}. No labels confirm that its classes are in the order "
+                f"{listed(pool.classes)}. If they are not, correct `data.classes`, or return the classes by name.",
             )
 
     def _one_class_warning(self, table: PredictionTable) -> Iterator[str]:
@@ -353,6 +379,17 @@ class Predictions:
         }
         return f"{test}/{digest(member.name)[:16]}.txt", inputs
 
+    def _test_notes(self, test: str, member: Member, run: Callable[[], Iterable[Note]]) -> list[Note]:
+        """Return the warnings of a test, which runs once for each version of a model."""
+        cache = self._project.cache
+        name, inputs = self._test_record(test, member)
+        if cache.is_fresh(name, inputs):
+            return load_notes(cache.read_json(name))
+
+        warnings = list(run())
+        cache.try_store_text(name, inputs, json.dumps(dump_notes(warnings)))
+        return warnings
+
     def _discard(self, changed: list[str], cached: PredictionTable, fingerprints: Mapping[str, str]) -> None:
         """Remove the cached predictions of the changed models, and give those models a new revision."""
         cache = self._project.cache
@@ -387,12 +424,9 @@ class Predictions:
         read_sample = functools.cache(partial(library_answers.file_sample, data_path, data))
 
         def compare(member: Member) -> list[Note]:
-            name, inputs = self._test_record("library", member)
-            if project.cache.is_fresh(name, inputs):
-                return load_notes(project.cache.read_json(name))
-            warnings = library_answers.compare(member, pool, project.folder, read_sample())
-            project.cache.try_store_text(name, inputs, json.dumps(dump_notes(warnings)))
-            return warnings
+            return self._test_notes(
+                "library", member, lambda: library_answers.compare(member, pool, project.folder, read_sample())
+            )
 
         comparisons = [
             partial(compare, member)

@@ -85,6 +85,22 @@ class RowOutputs(OutputStore):
         if time.monotonic() >= self._next_write_s:
             self._write_chunk()
 
+    def add_reading(self, reading: str) -> None:
+        """Keep the reference model's example for `coe check`, which may not call the model again."""
+        file = self._project.file
+        if file.is_label_free and self._member.name == file.reference and bool(reading) != bool(self.reading()):
+            self._project.cache.try_store_text(*self._reading_record(), reading)
+
+    def reading(self) -> str:
+        """Return the stored example of an output that was read by position, if any."""
+        name, inputs = self._reading_record()
+        cache = self._project.cache
+        return files.read_text(cache.path(name)) if cache.is_fresh(name, inputs, survives_upgrade=True) else ""
+
+    def _reading_record(self) -> tuple[str, dict[str, str]]:
+        inputs = {"model": fingerprint(self._member, self._project.folder), "classes": digest(self._pool.classes)}
+        return f"readings/{digest(self._member.name)[:16]}.txt", inputs
+
     def finish(self) -> None:
         """Store the remaining outputs of a slow model."""
         if self._pending and self.exists():

@@ -24,7 +24,8 @@ from coe.data.lengths import item_lengths
 from coe.errors import CoeError, InvalidInput, Problem
 from coe.members.code import fingerprint
 from coe.members.devices import local_hardware
-from coe.profiling.estimate import core_times, library_versions, with_size_curves
+from coe.members.devices.fitness import GpuFitness
+from coe.profiling.estimate import core_times, gpu_fitness, library_versions, with_fitness, with_size_curves
 from coe.profiling.hosted import BATCH_SIZES, profile_hosted
 from coe.profiling.int8 import uses_vnni
 from coe.profiling.quote import MIN_RUNS, WARM_UP_RUNS
@@ -45,6 +46,7 @@ from coe.project.classifiers.stages.pricing import PROFILES_FILE, Hardware, Pric
 from coe.project.classifiers.stages.prompted_models import SCORING_VERSION
 from coe.project.classifiers.stages.server_profiles import ServerProfiles
 from coe.project.classifiers.stages.unused_gpus import how_to_time
+from coe.project.entries import Place
 from coe.project.file import CORE
 from coe.project.folder import ProjectFolder, announce, location
 from coe.scheduler.corrections import corrected_profiles, is_written
@@ -93,10 +95,24 @@ class CpuTimer:
             if hosted_model(member, hardware.prices) is None and not member.traits.is_server
         }
 
+        for name in [name for name in times if has_gpus and times[name].uses_gpu]:
+            if all(_is_on_cpus(place, hardware) for place in self.project.file.placement.get(name, ())):
+                times[name] = with_fitness(times[name], self.fitness(self.pool.member(name), versions[name]))
+
         # The other models may have been timed by an earlier release, and new costs would start a new search.
         opted_in = (m for m in self.pool.members if m.preprocessing == "fast" or m.tokenization == "pipelined")
         fast = [times[member.name] for member in opted_in if member.name in times]
         return times | {model_times.member: model_times for model_times in with_common_step_times(fast)}
+
+    def fitness(self, member: Member, version: str) -> GpuFitness:
+        """Return whether a model would run on a GPU."""
+        return self.project.cache.get(
+            f"fitness/{digest(member.name)[:16]}.yaml",
+            {"model": version, "libraries": library_versions(member)},
+            compute=lambda: gpu_fitness(member, self.pool, self.project.folder, self.rows),
+            read=lambda path: files.read(path, GpuFitness),
+            write=files.write,
+        )
 
     @cached_property
     def rows_fingerprint(self) -> str:
@@ -216,6 +232,13 @@ class CpuTimer:
         return None
 
 
+def _is_on_cpus(place: Place, hardware: Hardware) -> bool:
+    """Return whether a written placement rules out GPUs."""
+    cpus = {"cpu", *(offer.node_type.lower() for offer in hardware.prices.offers if not offer.accelerators_per_node)}
+    named = {machine.rpartition("/")[2].lower() for machine in place.machine}
+    return place.device == "CPU" or (bool(named) and named <= cpus)
+
+
 class Timings:
     """The profiles of a project's models on its instance types, and of its hosted models.
 
@@ -333,6 +356,15 @@ class Timings:
     def node_profiles(self) -> NodeProfiles:
         """Time the models on this machine if necessary, and return the source of their profiles on nodes."""
         return self._node_profiles(self._model_versions())
+
+    def gpu_fitness(self) -> dict[str, GpuFitness]:
+        """Return the fitness of each network of `coe.yaml`, or nothing if no instance type has a GPU."""
+        if not self._pricing.hardware.real_gpus:
+            return {}
+
+        versions = self._model_versions()
+        networks = (member for member in self._pricing.gpu_capable_members() if member.traits.uses_gpu)
+        return {member.name: self._timer.fitness(member, versions[member.name]) for member in networks}
 
     def gpu_reruns(self) -> GpuReruns:
         """Return the store of the models' outputs on GPUs."""

@@ -1,0 +1,127 @@
+"""The reader of what functions, deployments and endpoints return. It goes by class name wherever there are names."""
+
+from __future__ import annotations
+
+from collections.abc import Mapping, Sequence
+from typing import Any
+
+import numpy as np
+from numpy.typing import NDArray
+
+from coe.data.labels import Scores, both_classes, is_one_output, named, pool_classes, spread, with_names
+from coe.errors import InvalidInput, Remedy, model_location
+from coe.members.runners.function_labels import function_scores
+from coe.members.runners.named_outputs import NamedOutputs
+from coe.members.scores import UnexpectedScore, score_cut
+from coe.storage.proposed_keys import ModelKeys
+from coe.types import Member, Pool, Probabilities
+
+_ONE_OUTPUT_REMEDY = Remedy(
+    "if it is a logit, return scipy.special.expit(logits); if it is a score with a cut, add ",
+    ModelKeys(threshold=0.5, score="raw"),
+    " with that cut to its entry",
+)
+
+
+class OutputReader:
+    """Converts a model's outputs to probabilities of the pool's classes.
+
+    Args:
+        member: The model's entry.
+        pool: The pool with the classes.
+        order: The classes in the model's order, if the user has stated it.
+        accepts_logits: Whether rows of numbers may be logits.
+
+    Attributes:
+        in_order: See `Runner.in_order`.
+        assumed_reading: See `Runner.assumed_reading`.
+    """
+
+    def __init__(
+        self, member: Member, pool: Pool, order: Sequence[str] | None = None, *, accepts_logits: bool = False
+    ) -> None:
+        self._member = member
+        self._pool = pool
+        self._order = order
+        self._where = model_location(member.name)
+        self._cut = score_cut(member, pool)
+        self._scores = Scores() if accepts_logits else None
+
+        self.names = NamedOutputs(pool, self._where, order)
+        self.in_order = pool.classes if self._cut is None and not pool.labels else ()
+        self.assumed_reading = ""
+
+    def read(self, result: Any, count: int) -> Probabilities:
+        """Convert the outputs for `count` items. An array of no known form is returned for `Checked` to explain."""
+        if self._pool.labels:
+            return function_scores(result, self._member)
+        if self._cut is not None:
+            return self._cut.probabilities(np.asarray(result))
+
+        result = self._by_item(result)
+        if isinstance(result, list | tuple) and result and self.names.accepts(result[0]):
+            probs = self.names.read(result)
+            return self._note_order(result[0], probs, is_by_name=self.names.names_a_class(result[0]))
+
+        values = np.asarray(result)
+        if values.dtype.kind == "f":
+            probs = self._read_numbers(values)
+            is_valid = count and probs.shape == (count, len(self._pool.classes))
+            return self._note_order(values[0], probs, is_by_name=False) if is_valid else probs
+        if values.shape != (count,) or values.dtype.kind not in "UOiu":
+            return values
+
+        probs = named(with_names(values, self._order, self._where), self._pool, self._where)
+        if not self._member.traits.has_classes_option:  # its numbers are defined as the pool's
+            self.in_order = ()
+        if not count:
+            return probs
+        return self._note_order(values[0], probs, is_by_name=self.names.column_of(values[0]) is not None)
+
+    def _by_item(self, result: Any) -> Any:
+        """Split a DataFrame or a dict that has a column for each class. Turn such Series into dicts."""
+        if isinstance(result, list | tuple):
+            has_series = result and not isinstance(result[0], Mapping) and self._has_class_keys(result[0])
+            return list(map(dict, result)) if has_series else result
+        if not self._has_class_keys(result) or np.ndim(result) == 1:  # the keys of a Series of answers are rows
+            return result
+
+        columns = {key: np.ravel(values) for key, values in result.items() if self.names.column_of(key) is not None}
+        return [dict(zip(columns, row, strict=True)) for row in zip(*columns.values(), strict=True)]
+
+    def _has_class_keys(self, values: Any) -> bool:
+        keys = values.keys() if hasattr(values, "keys") else ()
+        return self.names.covers_classes(key for key in keys if isinstance(key, str))  # pandas numbers unnamed ones
+
+    def _read_numbers(self, values: NDArray[Any]) -> Probabilities:
+        if is_one_output(values.shape, self._pool):
+            try:
+                return both_classes(values, self._where, _ONE_OUTPUT_REMEDY)
+            except InvalidInput as error:
+                raise UnexpectedScore(error.problems) from None
+
+        probs = values if self._scores is None else self._scores.probabilities(values)
+        if self._order is None:
+            return probs
+
+        classes = self._pool.classes
+        columns = pool_classes(range(len(classes)), self._pool, self._where, self._order)
+        self.in_order = tuple(classes[column] for column in columns)
+        return spread(probs, columns, len(classes))
+
+    def _note_order(self, output: Any, probs: Probabilities, *, is_by_name: bool) -> Probabilities:
+        """Record whether the reading of a batch's first output rests on the order of the classes."""
+        if self._order is not None:
+            return probs
+
+        if is_by_name:
+            self.in_order = ()
+        elif not self.assumed_reading and probs[0].any():
+            self.assumed_reading = f"{_show(output)}, which is read as '{self._pool.classes[probs[0].argmax()]}'"
+        return probs
+
+
+def _show(output: Any) -> str:
+    if not isinstance(output, np.ndarray | np.generic):
+        return f"{output!r:.120}"
+    return np.array2string(np.asarray(output), separator=", ", threshold=8, formatter={"float_kind": "{:.3g}".format})
