@@ -99,6 +99,7 @@ LAZY_KINDS = {
     "server_forecast": "coe.servers.planning.forecast:Forecast",
     "timings": "coe.cost.estimate:CoreTimes",
     "threads": "coe.profiling.threads:ThreadSpeedups",
+    "gpu_fitness": "coe.members.devices.fitness:GpuFitness",
     "token_counts": "coe.project.classifiers.stages.item_sizes:TokenCounts",
     "report": "coe.report.types:Report",
     "live": "coe.report.live.types:LiveView",
