@@ -15,6 +15,8 @@ from pathlib import Path
 import pytest
 
 from coe.deploy.local_cluster import free_port
+from coe.ledger.reading import readers_by_plan
+from coe.types.records import NodeSpan
 from docs import examples
 from tests.support.skips import needs_linux
 from tests.support.stock_cluster import BIN, BUSY_MACHINE, TIMEOUT_S, stock_cluster
@@ -117,3 +119,8 @@ def test_a_reader_gets_the_shown_output_from_serve_run_to_the_bill(tmp_path: Pat
                 differences.append(examples.difference(page, content))
 
     assert not differences, "\n".join(differences)
+
+    # The bill's figures vary, so its page does not prove that the head node is left out.
+    (ledger,) = tmp_path.glob("*/try-it/.coe/ledger")
+    spans = [record for reader in readers_by_plan(ledger) for record in reader if isinstance(record, NodeSpan)]
+    assert {span.count for span in spans if span.node_type == "g4dn.xlarge"} == {1}
