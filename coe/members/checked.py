@@ -21,6 +21,9 @@ from coe.members.preprocessing import Step, apply_steps, with_path_keys
 from coe.members.threshold import Threshold
 from coe.types import IntArray, Pool, Probabilities
 
+MAX_COPIED_GIB = 0.5
+"""The size up to which a node loads a second copy of a model, to compare the two."""
+
 
 class _Plugin(Runner):
     """A user's runner that does not inherit from `Runner`. It may have `classify` or `ask`."""
@@ -90,6 +93,10 @@ class Checked:
     def compare(self, batch: Batch | None = None, names: Sequence[str] = ()) -> str:
         """See `Runner.compare_with_pipeline`."""
         return self.inner.compare_with_pipeline(None if batch is None else self._own_part(batch), names)
+
+    def has_room_to_compare(self) -> bool:
+        """Return whether `compare` needs no second copy of the model, or only a small one."""
+        return self.inner.compares_in_place or self.memory_gib() <= MAX_COPIED_GIB
 
     def inputs(self, batch: Batch) -> Batch:
         """Return a batch as the inner runner gets it."""

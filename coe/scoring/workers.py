@@ -39,10 +39,6 @@ class WorkerLost(Exception):
     """The process or node of a worker is gone."""
 
 
-MAX_COPIED_GIB = 0.5
-"""The size up to which a worker loads a second copy of a model, to compare the two."""
-
-
 @dataclass(frozen=True)
 class ModelCall:
     """A model with the settings for calling it on a task's items."""
@@ -55,7 +51,7 @@ class ModelCall:
 
     def warm_up(self, runner: Checked) -> None:
         """Check a loaded model against its library if that fits in memory, and make its slow first call."""
-        if runner.inner.compares_in_place or runner.memory_gib() <= MAX_COPIED_GIB:
+        if runner.has_room_to_compare():
             runner.compare()
         if self.probe is not None:
             with suppress(Exception):

@@ -15,7 +15,7 @@ from coe.cost import rentals
 from coe.cost.capacity import decoding_threads
 from coe.cost.machines import HERE
 from coe.members.base import Checked, blank_batch, make_runner
-from coe.members.checks.self_check import UnreadableSample, run_self_check
+from coe.members.checks.self_check import UnreadableSample, run_self_check, sample_file
 from coe.members.devices.assignment import CPU, Device, is_out_of_memory, own_code_problem, placed_on, unusable
 from coe.serving.batch_executor import error_line, is_gpu_error
 from coe.types import Member, Offer, Placement, Pool
@@ -131,7 +131,20 @@ def can_time_full_batch(pool: Pool, placement: Placement, device: Device) -> boo
 
 
 def check_outputs(runner: Checked, pool: Pool, placement: Placement, base_dir: str, device: Device | None) -> str:
-    """Run a loaded model's self-check. Log and return its alert, or return an empty string if there is none."""
+    """Run a loaded model's self-check. Log and return its alert, or return an empty string if there is none.
+
+    Raises:
+        InvalidInput: No stored outputs confirm the model, and it differs from its library's pipeline.
+    """
+    alert = _run_self_check(runner, pool, placement, base_dir, device)
+
+    is_confirmed = not alert and Path(base_dir, sample_file(placement.member)).exists()
+    if not is_confirmed and not runner.inner.compares_in_place and runner.has_room_to_compare():
+        runner.compare()
+    return alert
+
+
+def _run_self_check(runner: Checked, pool: Pool, placement: Placement, base_dir: str, device: Device | None) -> str:
     on_gpu = device is None or bool(device.gpu)
     try:
         difference = run_self_check(pool.member(placement.member), runner.ask, Path(base_dir or "."), on_gpu=on_gpu)

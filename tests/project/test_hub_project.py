@@ -75,6 +75,10 @@ def test_check_compares_with_the_pipeline_and_replicas_with_stored_outputs(
     with monkeypatch.context() as patch:
         patch.delattr("coe.members.hub.tasks.Task._pipeline")  # which would load a second copy
         runner = loaded(pool, placement, str(tmp_path))
+    for folder in (tmp_path, tmp_path / "without-samples"):
+        with pytest.raises(InvalidInput, match="must match its pipeline.*a synthetic item"):
+            check_outputs(runner, pool, placement, str(folder), None)
+    monkeypatch.setattr("coe.members.checked.MAX_COPIED_GIB", 0)
     assert "failed its self-check" in check_outputs(runner, pool, placement, str(tmp_path), None)
     with pytest.raises(InvalidInput, match=r"differs on the item '\d+', got [\d.]+ for '.' instead of"):
         project(tmp_path, "other: m").check()

@@ -121,7 +121,7 @@ def test_a_replica_reads_every_released_sample_and_reports_others(tmp_path, chan
     sample = CheckSample(plan.pool.member(placement.member).sha256, np.zeros((1, 1)), probs, np.array([1]))
     add_files(tmp_path, {sample_file(placement.member): json.dumps(change(json.loads(sample.to_json())))})
 
-    runner = SimpleNamespace(ask=lambda _rows: BatchReply(probs))
+    runner = SimpleNamespace(inner=SimpleNamespace(compares_in_place=True), ask=lambda _rows: BatchReply(probs))
     reported = check_outputs(runner, plan.pool, placement, str(tmp_path), CPU)
 
     assert alert in reported
