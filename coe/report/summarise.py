@@ -17,11 +17,11 @@ from coe.report.findings.monitoring import (
 )
 from coe.report.findings.notes import client_notes, cluster_notes, report_notes, report_warnings, router_notes
 from coe.report.findings.precision import precision_notes
-from coe.report.findings.promises import check_promises, misses_slo
+from coe.report.findings.promises import check_promises
 from coe.report.findings.quality import Quality, claim_in_words, judge
 from coe.report.findings.replanning import replanning, speed_rows
 from coe.report.findings.served_summary import served_summary
-from coe.report.findings.shortfall import shortfall
+from coe.report.findings.shortfall import misses_slo, shortfall
 from coe.report.findings.transfer import describe_transfer, served_transfer
 from coe.report.money import side_by_side
 from coe.report.pricing.baseline import compare, speeds_in

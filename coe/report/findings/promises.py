@@ -71,11 +71,6 @@ def check_promises(
     )
 
 
-def misses_slo(latency: Latency | None) -> bool:
-    """Return whether too many queries were late or got no answer."""
-    return latency is not None and (latency.observed_s is None or latency.observed_s > latency.promised_s)
-
-
 def _from_audits(result: PromiseResult, audits: Audited) -> PromiseResult:
     """Judge a limit on the disagreement by the recent audits."""
     observed = f"{formatting.percent(audits.low, 2)} to {formatting.percent(audits.high, 2)} in recent audits"

@@ -7,7 +7,6 @@ from collections.abc import Iterator
 from coe.errors import Command
 from coe.report import formatting
 from coe.report.findings.causes import CallsSeen, TierSeen, likely_cause
-from coe.report.findings.promises import misses_slo
 from coe.report.sums.failures import Failures
 from coe.report.types import Latency, Report
 
@@ -17,6 +16,11 @@ _LIMIT_NAMES = {
     "differs": "limit on differing answers",
     "budget": "budget",
 }
+
+
+def misses_slo(latency: Latency | None) -> bool:
+    """Return whether too many queries were late or got no answer."""
+    return latency is not None and (latency.observed_s is None or latency.observed_s > latency.promised_s)
 
 
 def shortfall(report: Report, failures: Failures) -> Iterator[str]:
