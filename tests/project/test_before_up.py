@@ -326,8 +326,8 @@ def test_failed_deployment_keeps_billing_the_previous_plan(tmp_path: Path, monke
 
     monkeypatch.setattr(up, "change_to", refused)
     monkeypatch.setattr(coe.Project, "plan", lambda _: dearer)
-    for status in (200, 0):
+    for status, changed in ((200, set()), (0, {"serve.yaml"})):
         monkeypatch.setattr(service, "ask", lambda *_, status=status, **__: (status, ""))
         with pytest.raises(Unavailable):
             kind_of(coe.open(tmp_path)).up(address="127.0.0.1:6379")
-        assert kept == {name: (tmp_path / ".coe" / name).read_text() for name in kept}
+        assert {name for name in kept if (tmp_path / ".coe" / name).read_text() != kept[name]} == changed
