@@ -171,7 +171,7 @@ class Member(ExtendedModel):
 
     @property
     def traits(self) -> RunnerTraits:
-        """What its runner can do."""
+        """The capabilities of the member's runner."""
         return traits_of(self.runner, self.runner_traits)
 
     @property
