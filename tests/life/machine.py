@@ -24,7 +24,7 @@ from coe.project.history import read_history
 from coe.project.layout import ENTRIES, entry_of
 from coe.types.billing import DAY_S
 from tests.journeys.commands import Result, run
-from tests.life.world import HISTORY, SAMPLE_ROWS, World, edit_settings, read_settings, replace_tree, texts
+from tests.life.world import BENCH_MARK, HISTORY, SAMPLE_ROWS, World, edit_settings, read_settings, replace_tree, texts
 
 ROUND = "sample --recertify"
 WRITES = {ROUND: 70, "sample": 12, "up": 40, "up --rollback": 30, "check": 12}
@@ -34,6 +34,7 @@ EDITS = {
     "no history": partial(edit_settings, section="service", ledger={"input_rows": SAMPLE_ROWS, "history_days": 90}),
     "history": partial(edit_settings, section="service", ledger=HISTORY),
     "load": partial(edit_settings, section="promise", load="8/s"),
+    "price": partial(edit_settings, section="machines", **{"aws/c7i.large": 0.07}),
     "guarantee": partial(edit_settings, section="promise", differs="at most 18% from large"),
     "code": lambda folder: _append(folder / "life_models.py", "# edited\n"),
 }
@@ -126,6 +127,9 @@ class Life(RuleBasedStateMachine):
     @rule(who=clones)
     def bench(self, who: int) -> None:
         self.run(who, "bench")
+
+        files = (path for path in self.world.ledger.rglob("*") if path.is_file())
+        assert not any(BENCH_MARK.encode() in path.read_bytes() for path in files), "test traffic was sampled"
 
     @rule(who=clones)
     def sample(self, who: int) -> None:

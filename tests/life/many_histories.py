@@ -10,7 +10,7 @@ from tests.life.machine import explore
 pytestmark = pytest.mark.slow
 
 HISTORIES = int(os.environ.get("HISTORIES", "1000"))
-PART_HISTORIES = min(50, HISTORIES)
+PART_HISTORIES = min(10, HISTORIES)
 
 
 @pytest.mark.parametrize("part", range(math.ceil(HISTORIES / PART_HISTORIES)))

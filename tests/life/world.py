@@ -35,7 +35,7 @@ from coe.project import lock, on_cluster
 from coe.project.classifiers import service_record
 from coe.project.classifiers.live import recertify
 from coe.project.classifiers.serve import bench
-from coe.router.queries import MemberReply
+from coe.router.queries import LoadTestItems, MemberReply
 from coe.serving.active_plan import ActivePlan
 from coe.serving.app import CascadeArgs
 from coe.serving.router_config import RouterSettings
@@ -49,6 +49,7 @@ from tests.project.stand_in_cluster import ADDRESS, StandInCluster
 
 LOAD_PER_S = 5
 SAMPLE_ROWS = 200
+BENCH_MARK = " benched;"
 HISTORY = {"input_rows": SAMPLE_ROWS, "history_rows": 2000, "history_days": 30}
 MODELS = """\
 import numpy as np
@@ -87,7 +88,7 @@ def write_project(folder: Path, *, has_student: bool) -> None:
         "students": ["ngrams"] if has_student else False,
         "cascade": [{"ask": cheap, "answer_if": "confidence"}, "large"],
         "data": {"file": "rows.csv", "classes": ["bad", "good"]},
-        "machines": ["aws/c7i.large"],
+        "machines": {"aws/c7i.large": 0.09},
         "timings": {cheap: {"core": {1: "1 ms"}}, "large": {"core": {1: "50 ms"}}},
         "promise": {"differs": "at most 15% from large", "p99": "5 s", "load": f"{LOAD_PER_S}/s"},
         "service": {"ledger": HISTORY},
@@ -247,7 +248,7 @@ class World:
         answers = self._serve(texts(count, seed=batch + 1, ending=f" live{batch};"))
         assert {answer.status for answer in answers} == {"ok"}
 
-    def _serve(self, rows: list[str]) -> list[Answer]:
+    def _serve(self, rows: list[str], *, is_test: bool = False) -> list[Answer]:
         """Send texts through a router with the deployed plan, settings and files."""
         plan = self.cluster.plan
         probs = {member.name: self._predict(member.name, rows) for member in plan.pool.members}
@@ -264,7 +265,7 @@ class World:
             for start in range(0, len(rows), LOAD_PER_S):
                 numbered = enumerate(rows[start : start + LOAD_PER_S], start)
                 items = {f"q{start_s:.0f}-{number}": np.array([text], dtype=object) for number, text in numbered}
-                answers += await router.predict(items, 30)
+                answers += await router.predict(LoadTestItems(items) if is_test else items, 30)
                 await asyncio.sleep(1)
 
             await asyncio.sleep(SETTLING_S + 5)
@@ -294,9 +295,9 @@ class World:
         return on_cluster.Found(f"http://{ADDRESS}")
 
     def _drive(self, url: str, data, *, rate_per_s: float, source: str, **_) -> Bench:
-        """Send the rows of `coe bench`. They are queries of today, so they lose the mark of an earlier batch."""
+        """Send the rows of `coe bench`. They end with `BENCH_MARK`, instead of the mark of an earlier batch."""
         started_s = self.now_s
-        served = self._serve([text.partition(" live")[0] for text in data.x[:, 0]])
+        served = self._serve([text.partition(" live")[0] + BENCH_MARK for text in data.x[:, 0]], is_test=True)
         answers = [
             BenchAnswer(
                 item=item,
