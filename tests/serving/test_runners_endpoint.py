@@ -65,18 +65,16 @@ class Endpoint:
             described = outputs if self.describes_outputs else []
             return httpx.Response(200, json={"name": "m", "inputs": inputs, "outputs": described})
         asked = json.loads(request.content)
-        (tensor,), (wanted,) = asked["inputs"], asked["outputs"]
+        (tensor,) = asked["inputs"]
         rows = [
             int(np.flatnonzero(np.isclose(X[:, 0], row[0]))[0]) for row in np.reshape(tensor["data"], tensor["shape"])
         ]
-        values = self._outputs[wanted["name"]][rows]
-        body = {
-            "name": wanted["name"],
-            "datatype": _datatype(values),
-            "shape": values.shape,
-            "data": values.ravel().tolist(),
-        }
-        return httpx.Response(self.status, json={"outputs": [body]} if self.status == 200 else {"error": "too busy"})
+        wanted = {output["name"]: self._outputs[output["name"]][rows] for output in asked["outputs"]}
+        body = [
+            {"name": name, "datatype": _datatype(values), "shape": values.shape, "data": values.ravel().tolist()}
+            for name, values in wanted.items()
+        ]
+        return httpx.Response(self.status, json={"outputs": body} if self.status == 200 else {"error": "too busy"})
 
 
 def _datatype(values: np.ndarray) -> str:
@@ -100,7 +98,7 @@ def asked(endpoint: Callable[[httpx.Request], httpx.Response], **options: Any) -
         ({"probs": PROBS}, {}, PROBS),
         ({"logits": LOGITS}, {}, PROBS),
         ({"probs": PROBS}, {"classes": ["a", "b", "c"]}, PROBS[:, [2, 0, 1]]),
-        ({"label": np.array(["a", "b", "c"])[PROBS.argmax(axis=1)], "probs": PROBS}, {}, PROBS),
+        ({"label": np.array(CLASSES)[PROBS.argmax(axis=1)], "probs": PROBS}, {}, PROBS),
         ({"label": np.array(["a", "b", "c"])[PROBS.argmax(axis=1)], "probs": PROBS}, {"output": "label"},
          np.eye(3)[PROBS.argmax(axis=1)][:, [2, 0, 1]]),
         ({"class": PROBS.argmax(axis=1)}, {}, np.eye(3)[PROBS.argmax(axis=1)]),
@@ -121,6 +119,7 @@ def test_outputs_become_probabilities_of_the_pools_classes(
         (Endpoint({"y": PROBS}, (("x", "BYTES", [-1, 1]),)), {}, "numbers of shape .*got BYTES"),
         (Endpoint({"y": PROBS}, (*INPUT, ("z", "FP32", [-1, 1]))), {}, "must have one input, the batch, got x, z"),
         (Endpoint({"y": PROBS[:, :2]}, INPUT), {}, r"must return numbers of shape \[-1, 3\].*got y FP32 \[-1, 2\]"),
+        (Endpoint({"label": np.array(["a", "b", "c"])[PROBS.argmax(axis=1)], "y": PROBS}, INPUT), {}, r"classes: \[a, b, c\]"),
         (Endpoint({"y": PROBS}, INPUT), {"output": "z"}, "output: z cannot be read"),
         (Endpoint({"y": 1 + PROBS.argmax(axis=1)}, INPUT), {"classes": ["a", "b", "c"]}, "for the answers 0 to 2, got 3"),
         (Endpoint({"y": PROBS}, INPUT), {"url": "http://triton"}, "options: url: string should match"),
@@ -158,6 +157,14 @@ def test_a_model_that_does_not_describe_itself_is_asked_all_the_same(
         return httpx.Response(200, json={"model_name": "m", "id": None, "parameters": None, "outputs": [output]})
 
     assert asked(endpoint, **stated).argmax(axis=1).tolist() == X[:, :3].argmax(axis=1).tolist()
+
+
+def test_labels_from_tuned_thresholds_are_no_other_order() -> None:
+    answers = (PROBS * [9, 3, 1]).argmax(axis=1)
+    assert (answers != PROBS.argmax(axis=1)).any()
+
+    endpoint = Endpoint({"label": np.array(CLASSES)[answers], "probs": PROBS}, INPUT)
+    assert asked(endpoint) == pytest.approx(PROBS, abs=1e-5)
 
 
 def test_a_stated_output_is_asked_for() -> None:

@@ -21,6 +21,7 @@ from __future__ import annotations
 
 import json
 import os
+import re
 from collections.abc import Sequence
 from contextlib import suppress
 from pathlib import Path
@@ -42,6 +43,8 @@ from coe.types import FrozenModel, Member, Pool, Positive, Probabilities
 
 JSON_BYTES = "Inference-Header-Content-Length"
 """The header with the length of the JSON, after which the tensors begin."""
+_LABEL_NAME = re.compile("label|class|predict", re.IGNORECASE)
+"""Other BYTES outputs may be large, or no text."""
 
 
 class StatedInput(FrozenModel):
@@ -94,6 +97,7 @@ class EndpointRunner(Runner):
         """The inputs of a model that takes each column of a table as one."""
         self._output: dict[str, Any] | None = None
         """The output to ask for; None where only the replies say which there are."""
+        self._label_output: str | None = None
         self._is_binary = False
         self._reader = OutputReader(member, pool, self._options.classes, accepts_logits=True)
         self.in_order = pool.classes
@@ -118,6 +122,8 @@ class EndpointRunner(Runner):
             self._columns = ColumnTensors(described, self._pool, self._where)
         outputs = model.get("outputs")
         self._output = self._fitting_output(outputs) if outputs and not self._class_outputs(outputs) else None
+        if outputs and self._output is not None:
+            self._label_output = self._labels_beside(self._output, outputs)
         server = self._client.get(self._url.partition("/v2/models/")[0] + "/v2")
         offered = self._json(server).get("extensions", ()) if server.is_success else ()
         self._is_binary = "binary_tensor_data" in offered
@@ -181,6 +187,14 @@ class EndpointRunner(Runner):
         ranked.sort(key=lambda pair: pair[0])
         return [output for _, output in ranked if self._options.output in (None, output["name"])]
 
+    def _labels_beside(self, chosen: dict[str, Any], outputs: Sequence[dict[str, Any]]) -> str | None:
+        """Return the name of an output whose labels can confirm the assumed order of the chosen one's columns."""
+        if self._options.classes is not None or not is_fractional(chosen["datatype"]):
+            return None
+
+        texts = (output["name"] for output in self._readable(outputs) if output["datatype"] == "BYTES")
+        return next(filter(_LABEL_NAME.search, texts), None)
+
     def predict(self, batch: Batch) -> Probabilities:
         """The endpoint's probabilities, the softmax of its logits, or certainties for its answers."""
         result = self._answered(np.asarray(batch))
@@ -225,9 +239,8 @@ class EndpointRunner(Runner):
         request, body = self._inputs(items)
         wanted = self._options.output if self._output is None else self._output["name"]
         if wanted is not None:
-            request["outputs"] = [
-                {"name": wanted, "parameters": {"binary_data": True}} if self._is_binary else {"name": wanted}
-            ]
+            form = {"parameters": {"binary_data": True}} if self._is_binary else {}
+            request["outputs"] = [{"name": name, **form} for name in (wanted, self._label_output) if name is not None]
         text, headers = json.dumps(request).encode(), {"Content-Type": "application/json"}
         if body:
             headers = {"Content-Type": "application/octet-stream", JSON_BYTES: str(len(text))}
@@ -261,6 +274,7 @@ class EndpointRunner(Runner):
             if self._output is None and (names := self._class_outputs(outputs)):
                 return {name: values[name].reshape(count) for name in names}
             chosen = self._output or self._fitting_output(outputs)
+            label_output = self._label_output if self._output else self._labels_beside(chosen, outputs)
         except (ValueError, KeyError, TypeError, AttributeError) as error:
             found = f"{type(error).__name__}: {error}"
             raise Unavailable(
@@ -268,7 +282,11 @@ class EndpointRunner(Runner):
             ) from error
         if chosen["name"] not in values:
             raise Unavailable(f"{self._where}: {self._url} did not return the output '{chosen['name']}'")
-        return self._by_item(chosen, values[chosen["name"]], count)
+
+        result = self._by_item(chosen, values[chosen["name"]], count)
+        if label_output in values and len(values[label_output]) == count:
+            self._reader.check_order(result, values[label_output])
+        return result
 
     def _json(self, response: httpx.Response) -> dict[str, Any]:
         try:

@@ -9,12 +9,15 @@ import numpy as np
 from numpy.typing import NDArray
 
 from coe.data.labels import Scores, both_classes, is_one_output, named, pool_classes, spread, with_names
-from coe.errors import InvalidInput, Remedy, model_location
+from coe.errors import InvalidInput, Problem, Remedy, model_location
 from coe.members.runners.function_labels import function_scores
 from coe.members.runners.named_outputs import NamedOutputs
 from coe.members.scores import UnexpectedScore, score_cut
 from coe.storage.proposed_keys import ModelKeys
 from coe.types import Member, Pool, Probabilities
+
+_MIN_ORDER_ROWS = 16
+"""In fewer rows, labels that are merely not the largest value could look like a permutation."""
 
 _ONE_OUTPUT_REMEDY = Remedy(
     "if it is a logit, return scipy.special.expit(logits); if it is a score with a cut, add ",
@@ -77,6 +80,27 @@ class OutputReader:
         if not count:
             return probs
         return self._note_order(values[0], probs, is_by_name=self.names.column_of(values[0]) is not None)
+
+    def check_order(self, values: NDArray[Any], labels: NDArray[Any]) -> None:
+        """Raise `InvalidInput` if a model's own labels show that its columns are not in the pool's order.
+
+        A tuned threshold also makes labels differ from the largest value, but it never permutes the classes.
+        """
+        classes = self._pool.classes
+        pairs = set(zip(values.argmax(axis=1).tolist(), map(self.names.column_of, labels.tolist()), strict=True))
+        named_as = {column: classes[label] for column, label in pairs if label is not None}
+
+        is_one_to_one = len(set(named_as.values())) == len(pairs)
+        moved = [column for column, name in named_as.items() if name != classes[column]]
+        if len(labels) < _MIN_ORDER_ROWS or not is_one_to_one or len(moved) < 2:
+            return
+
+        unseen = [name for name in classes if name not in named_as.values()]
+        filler = unseen[0] if len(unseen) == 1 else "CLASS"
+        order = [named_as.get(column, filler) for column in range(len(classes))]
+        rule = f"calls its column {moved[0]} '{order[moved[0]]}', which would be read as '{classes[moved[0]]}'"
+        remedy = Remedy("list all classes in the model's order: add ", ModelKeys(classes=order), " to its entry")
+        raise InvalidInput(Problem(self._where, rule, remedy=remedy))
 
     def _by_item(self, result: Any) -> Any:
         """Split a DataFrame or a dict that has a column for each class. Turn such Series into dicts."""
