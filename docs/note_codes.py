@@ -73,6 +73,7 @@ NOTE_CODES: dict[NoteCode, str] = {
     "vnni_unknown": "The planned CPU may lack VNNI.",
     "retired_instance_type": "A planned instance type is retired.",
     "unknown_bandwidth": "The traffic is high, and a node's bandwidth is unknown.",
+    "loading_memory": "Loading the models may exhaust a GPU node's main memory.",
     "image_memory": "Decoding images may exhaust a node's memory.",
     "serial_image_decoding": "Large images are decoded one at a time.",
     "slow_replicas": "The SLO holds only because slow replicas get little traffic.",

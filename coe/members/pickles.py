@@ -17,11 +17,13 @@ import lzma
 import os
 import pickle
 import re
+import shutil
 import sys
+import tempfile
 import zipfile
 import zlib
 from collections.abc import Callable, Iterator, Mapping
-from contextlib import contextmanager, suppress
+from contextlib import ExitStack, contextmanager, suppress
 from dataclasses import replace
 from pathlib import Path
 from types import ModuleType
@@ -64,13 +66,12 @@ def verified(name: str, options: Mapping[str, Any], base_dir: Path, where: str) 
         rule = "is outside the project folder and can run code, so its hash is required"
         remedy = "add `sha256: HASH`, with the output of `sha256sum` for a copy that you trust"
         raise InvalidInput(Problem(where, rule, name, remedy))
-    hashes = [str(one).lower() for one in (given if isinstance(given, list | tuple) else [given])]
     for is_first in (True, False):
         try:
             content = resolved(name, base_dir).read_bytes()
         except OSError as error:
             raise InvalidInput(Problem(where, f"{name} cannot be read", error.strerror or "")) from None
-        if given is None or (found := hashlib.sha256(content).hexdigest()) in hashes:
+        if given is None or (found := hashlib.sha256(content).hexdigest()) in _listed_hashes(given):
             return content
         if not (is_first and is_uri(name) and forget(name)):  # this machine may have had an older copy
             break
@@ -79,11 +80,34 @@ def verified(name: str, options: Mapping[str, Any], base_dir: Path, where: str) 
 
 
 def open_verified(name: str, options: Mapping[str, Any], base_dir: Path, where: str) -> IO[bytes]:
-    """Open a file like `verified`. One that needs no hash is streamed, which saves a copy in memory."""
-    if options.get("sha256") is None and not is_elsewhere(name):
-        with suppress(OSError):  # reported below
+    """Open a file like `verified`. It is streamed if possible, which saves a copy in memory."""
+    given = options.get("sha256")
+    with suppress(OSError):  # `verified` explains an unreadable file, and needs no room on the disk
+        if given is None and not is_elsewhere(name):
             return resolved(name, base_dir).open("rb")
+        if given is not None and (copy := _copy_with_hash(resolved(name, base_dir), _listed_hashes(given))):
+            return copy
+
     return io.BytesIO(verified(name, options, base_dir, where))
+
+
+def _copy_with_hash(path: Path, hashes: list[str]) -> IO[bytes] | None:
+    """Copy a file to one without a name, which cannot change after the check. Return None if its hash differs."""
+    with ExitStack() as stack, path.open("rb") as original:
+        copy = stack.enter_context(tempfile.TemporaryFile())
+        shutil.copyfileobj(original, copy)
+
+        copy.seek(0)
+        if hashlib.file_digest(copy, "sha256").hexdigest() not in hashes:
+            return None
+
+        copy.seek(0)
+        stack.pop_all()
+        return copy
+
+
+def _listed_hashes(given: object) -> list[str]:
+    return [str(one).lower() for one in (given if isinstance(given, list | tuple) else [given])]
 
 
 @contextmanager

@@ -2,10 +2,8 @@
 
 from __future__ import annotations
 
-import ctypes
 import gc
 import logging
-import sys
 from collections.abc import Callable
 from dataclasses import replace
 from pathlib import Path
@@ -17,6 +15,7 @@ from coe.cost.machines import HERE
 from coe.members.base import Checked, blank_batch, make_runner
 from coe.members.checks.self_check import UnreadableSample, run_self_check, sample_file
 from coe.members.devices.assignment import CPU, Device, is_out_of_memory, own_code_problem, placed_on, unusable
+from coe.members.devices.host_memory import release_freed_memory
 from coe.serving.batch_executor import error_line, is_gpu_error
 from coe.types import Member, Offer, Placement, Pool
 
@@ -55,17 +54,11 @@ def loaded_on(device: Device | None, member: Member, pool: Pool, base_dir: Path)
     with placed_on(device):
         runner = make_runner(member, pool, base_dir)
         runner.load()
-    _release_freed_memory()
+    release_freed_memory()
 
     if device is not None and device.gpu and member.traits.is_user_code and (reason := own_code_problem(device)):
         raise unusable(member.name, device, reason)
     return runner
-
-
-def _release_freed_memory() -> None:
-    """Return freed memory to the system. glibc would keep the copy of the weights that ONNX Runtime has parsed."""
-    if sys.platform == "linux" and (trim := getattr(ctypes.CDLL(None), "malloc_trim", None)):
-        trim(0)
 
 
 def loaded(

@@ -14,6 +14,7 @@ from typing import Any
 from coe.cost.gpu_time import Work
 from coe.errors import Unavailable
 from coe.members.devices.assignment import SIMULATE, Device, compute_threads, driver_problem, placed, unusable
+from coe.members.devices.host_memory import loading_weights
 from coe.members.devices.tensorrt_cache import CachedSession, EngineCache
 
 try:
@@ -38,7 +39,8 @@ def session_of(graph: Path, member: str = "", *, tensorrt: bool = False, threads
         remedy = f"pip uninstall onnxruntime, and install only onnxruntime-gpu[cuda,cudnn]; or, {SIMULATE}"
         raise unusable(member, device, f"onnxruntime {ort.__version__} has no {wanted[0]}; {remedy}")
     if not is_required and (device is not None or CUDA not in there):
-        return ort.InferenceSession(str(graph), session_options(threads), providers=[CPU])
+        with loading_weights(graph.stat().st_size):
+            return ort.InferenceSession(str(graph), session_options(threads), providers=[CPU])
     if hasattr(ort, "preload_dlls"):  # finds CUDA and cuDNN among Python's packages, from release 1.21 on
         ort.preload_dlls()
     cache = _engine_cache(graph, device, _preload_tensorrt()) if tensorrt else None

@@ -1,5 +1,6 @@
 """A model for each runner, with its own answers. All know their classes in the order `OWN_ORDER`."""
 
+import hashlib
 import json
 import shlex
 import sys
@@ -124,7 +125,9 @@ class Cases:
 
         def reply(request):
             result = outputs(np.reshape(request["inputs"][0]["data"], (-1, 2)), form)
-            return {"outputs": [tensor(*pair) for pair in (result if form == "columns" else {"y": result}).items()]}
+            return {
+                "outputs": [tensor(*pair) for pair in (result if isinstance(result, dict) else {"y": result}).items()]
+            }
 
         self._mock_http(reply)
         return Case({"endpoint": "http://model.test/v2/models/m"})
@@ -187,9 +190,10 @@ class Cases:
             axes = {"input_names": ["x"], "dynamic_axes": {"x": [0]}}
             torch.onnx.export(large(), (torch.tensor(X),), self.folder / "m.onnx", dynamo=False, **axes)
             return Case({"onnx": "m.onnx"})
-        if form == "module":
+        if form in ("module", "hashed module"):
             torch.save(large(), self.folder / "m.pt")
-            return Case({"pickle": "m.pt"})
+            sha256 = hashlib.sha256((self.folder / "m.pt").read_bytes()).hexdigest()
+            return Case({"pickle": "m.pt"} | ({} if form == "module" else {"sha256": sha256}))
 
         save, file = (torch.save, "m.ckpt") if form == "checkpoint" else (save_file, "m.safetensors")
         save(large().state_dict(), self.folder / file)

@@ -19,6 +19,8 @@ def outputs(x, form, columns=(0, 1)):
         ],
         "unnamed pipeline": lambda: [{"label": f"LABEL_{row.argmax()}", "score": float(row.max())} for row in probs],
         "columns": lambda: dict(zip(OWN_ORDER, probs.T, strict=True)),
+        "labeled matrix": lambda: {"label": by_form["names"](), "scores": probs},
+        "scored label": lambda: [{"verdict": max(row, key=row.get), "score": max(row.values())} for row in dicts],
         "frame": lambda: pd.DataFrame(dicts),
         "series": lambda: list(map(pd.Series, dicts)),
     }

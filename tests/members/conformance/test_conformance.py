@@ -95,6 +95,18 @@ def test_another_order_is_refused_and_the_remedy_gives_the_right_answers(runner,
     assert_own_answers(case, OTHER_ORDER, tmp_path)
 
 
+@pytest.mark.parametrize(("runner", "form"), [("endpoint", "labeled matrix"), ("deployment", "scored label")])
+def test_the_keys_that_an_error_proposes_give_the_right_answers(runner, form, build, tmp_path):
+    case = build(runner, form)
+
+    with pytest.raises(InvalidInput) as refusal:
+        assert_own_answers(case, OTHER_ORDER, tmp_path)
+
+    keys = yaml.safe_load(re.search("`(.*?)`", str(refusal.value.problems[0].remedy))[1])
+    for order in (OWN_ORDER, OTHER_ORDER):
+        assert_own_answers(replace(case, entry=case.entry | keys), order, tmp_path)
+
+
 @pytest.mark.parametrize("runner", runners_with(lambda traits: traits.uses_gpu))
 def test_a_runner_for_gpus_has_a_fitness_test(runner, build, tmp_path):
     case = build(runner)
@@ -112,11 +124,7 @@ def assert_planned_memory_covers_the_peak(case, folder):
     peak_gib, final_gib = map(float, subprocess.check_output(command, cwd=Path(__file__).parents[3]).split())
 
     print(f"{pool.members[0].runner}: {peak_gib:.3f} at the peak, then {final_gib:.3f} of {profile.memory_gib:.2f} GiB")
-    assert final_gib <= profile.memory_gib
-
-    # A known limit: ONNX Runtime holds the parsed file beside its own weights until it has loaded them.
-    parsed_gib = sum(path.stat().st_size for path in folder.glob("*.onnx")) / 2**30
-    assert peak_gib <= profile.memory_gib + parsed_gib
+    assert peak_gib <= profile.memory_gib
 
 
 @needs_linux("/proc")
@@ -129,6 +137,6 @@ def test_the_planned_memory_covers_a_small_model(runner, build, tmp_path):
 @needs_linux("/proc")
 @pytest.mark.long
 @pytest.mark.filterwarnings("ignore")
-@pytest.mark.parametrize("form", ["module", "checkpoint", "safetensors", "graph", "transformer"])
+@pytest.mark.parametrize("form", ["module", "hashed module", "checkpoint", "safetensors", "graph", "transformer"])
 def test_the_planned_memory_covers_a_large_network(form, build, tmp_path):
     assert_planned_memory_covers_the_peak(build("large_network", form), tmp_path)

@@ -21,6 +21,7 @@ from coe.project.classifiers.check.fleet_notes import fleet_notes, late_replica_
 from coe.project.classifiers.check.gain_notes import gain_notes
 from coe.project.classifiers.check.image_notes import image_notes
 from coe.project.classifiers.check.instance_notes import find_cheaper_types, int8_notes
+from coe.project.classifiers.check.loading_memory import loading_notes
 from coe.project.classifiers.check.more_rows import more_rows_note
 from coe.project.classifiers.check.owned_gpus import find_owned_fleet
 from coe.project.classifiers.check.paid_notes import paid_key_notes
@@ -105,6 +106,7 @@ def check_project(
             *_notes(project, stages, plan, request, has_audits=forecast is not None),
             *replanning_notes(project, stages, plan, request),
             *_bottleneck_notes(project, plan, request),
+            *loading_notes(plan, stages.timings.profiles()),
             *image_notes(stages.plans, plan, request),
             *client_notes(file, plan),
             *(daily_peak_notes(project, plan, request) if may_be_peak and is_brief else ()),
