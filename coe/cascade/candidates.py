@@ -12,7 +12,7 @@ from functools import cache
 from typing import Literal
 
 import numpy as np
-from scipy.special import ndtr, ndtri
+import scipy  # It imports its subpackages on first use.
 
 from coe.cascade.counts import PairedCounts, class_counts, class_passes, reference_answers
 from coe.cascade.forecast import PlannedTest
@@ -236,7 +236,7 @@ def most_promising_sequence(
     """
 
     def expected_cost(points: Sequence[tuple[float, float]], bias: float) -> float:
-        scored = [(margin - bias + ndtri(test.delta), cost) for margin, cost in points]
+        scored = [(margin - bias + scipy.special.ndtri(test.delta), cost) for margin, cost in points]
         return expected_certified_cost(scored, reference_cost)
 
     selection_bias = _SELECTION_BIAS if were_models_selected else 0.0
@@ -257,7 +257,7 @@ def expected_certified_cost(points: Sequence[tuple[float, float]], reference_cos
     lowest_cost = reference_cost
     for margin, cost in sorted(points, reverse=True):
         if cost < lowest_cost:
-            pass_probability = float(ndtr(margin / _MARGIN_DEVIATION))
+            pass_probability = float(scipy.special.ndtr(margin / _MARGIN_DEVIATION))
             expected_cost -= (lowest_cost - cost) * pass_probability
             lowest_cost = cost
 

@@ -26,7 +26,7 @@ from collections.abc import Iterator, Mapping, Sequence
 from dataclasses import dataclass, replace
 
 import numpy as np
-from scipy.special import bdtr, betaincinv
+import scipy  # It imports its subpackages on first use.
 
 from coe.cascade.evaluate import loss_mask
 from coe.cascade.groups import (
@@ -67,7 +67,7 @@ def p_value(observed: int, items: int, epsilon: float) -> float:
     Returns:
         P(Bin(items, epsilon) <= observed).
     """
-    return float(bdtr(observed, items, epsilon))
+    return float(scipy.special.bdtr(observed, items, epsilon))
 
 
 def loss_upper_bound(observed: int, items: int, delta: float) -> float:
@@ -83,7 +83,7 @@ def loss_upper_bound(observed: int, items: int, delta: float) -> float:
     """
     if observed >= items:
         return 1.0
-    return float(betaincinv(observed + 1, items - observed, 1 - delta))
+    return float(scipy.special.betaincinv(observed + 1, items - observed, 1 - delta))
 
 
 @dataclass(frozen=True)

@@ -10,7 +10,7 @@ from __future__ import annotations
 from dataclasses import dataclass
 
 import numpy as np
-from scipy.special import expit, ndtr, ndtri
+import scipy  # It imports its subpackages on first use.
 
 from coe.types import BoolArray, FloatArray
 from coe.types.seen import FIRST_LOOK
@@ -28,11 +28,11 @@ def event_probabilities(scores: FloatArray, is_event: BoolArray, weights: FloatA
     """
     _, value_of_item, counts = np.unique(scores, return_inverse=True, return_counts=True)
     mean_ranks = (np.cumsum(counts) - counts / 2) / len(scores)
-    inputs = np.column_stack([np.ones(len(scores)), ndtri(mean_ranks)[value_of_item]])
+    inputs = np.column_stack([np.ones(len(scores)), scipy.special.ndtri(mean_ranks)[value_of_item]])
 
     coefficients = np.zeros(2)
     for _ in range(_NEWTON_STEPS):
-        fitted = expit(inputs @ coefficients)
+        fitted = scipy.special.expit(inputs @ coefficients)
         gradient = inputs.T @ (weights * (fitted - is_event)) + _PRIOR_PRECISION @ (coefficients - _PRIOR_COEFFICIENTS)
         hessian = (inputs.T * (weights * fitted * (1 - fitted))) @ inputs + _PRIOR_PRECISION
 
@@ -41,7 +41,7 @@ def event_probabilities(scores: FloatArray, is_event: BoolArray, weights: FloatA
         if np.abs(step).max() < 1e-3:
             break
 
-    return np.asarray(expit(inputs @ coefficients))
+    return np.asarray(scipy.special.expit(inputs @ coefficients))
 
 
 @dataclass(frozen=True)
@@ -67,7 +67,7 @@ class PlannedTest:
         limit = self.rows * self.epsilon
 
         null_variance = abs(limit) + 2 * np.minimum(losses, gains)
-        allowed = limit + ndtri(FIRST_LOOK * self.delta) * np.sqrt(null_variance)
+        allowed = limit + scipy.special.ndtri(FIRST_LOOK * self.delta) * np.sqrt(null_variance)
         variance = (losses + gains) * (1 + self.rows / self.searched_rows)
         return np.asarray((allowed - losses + gains) / np.sqrt(np.maximum(variance, 1e-6)))
 
@@ -81,5 +81,5 @@ def expected_cost(costs: FloatArray, pass_scores: FloatArray, fallback_cost: flo
         fallback_cost: The cost if the first test fails.
     """
     lowest_costs = np.minimum.accumulate(np.concatenate([[fallback_cost], costs]))
-    is_reached = ndtr(np.minimum.accumulate(pass_scores))
+    is_reached = scipy.special.ndtr(np.minimum.accumulate(pass_scores))
     return float(fallback_cost + np.diff(lowest_costs) @ is_reached)

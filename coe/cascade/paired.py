@@ -21,7 +21,7 @@ from collections.abc import Callable
 from functools import lru_cache
 
 import numpy as np
-from scipy.special import bdtr, betaincinv, gammaln, xlog1py, xlogy
+import scipy  # It imports its subpackages on first use.
 
 from coe.types import FloatArray, IntArray
 from coe.utils.bisection import bisect
@@ -135,8 +135,8 @@ def _smallest_rejected(
 def _clopper_pearson_interval(count: int, items: int, error: float) -> tuple[float, float]:
     """Return the exact two-sided confidence interval of a proportion (Clopper and Pearson 1934)."""
     tail = error / 2
-    low = float(betaincinv(count, items - count + 1, tail)) if count else 0.0
-    high = float(betaincinv(count + 1, items - count, 1 - tail)) if count < items else 1.0
+    low = float(scipy.special.betaincinv(count, items - count + 1, tail)) if count else 0.0
+    high = float(scipy.special.betaincinv(count + 1, items - count, 1 - tail)) if count < items else 1.0
     return low, high
 
 
@@ -153,7 +153,7 @@ def _lower_tail(statistic: float, items: int, epsilon: float, target: float, gai
 
         # Given D, T is at most the statistic if and only if L is at most this number.
         max_losses = np.floor((discordant + items * target + statistic * np.sqrt(discordant + 1)) / 2 + _ROUNDING_SLACK)
-        conditional_tail = bdtr(np.clip(max_losses, 0, discordant), discordant, loss_share)
+        conditional_tail = scipy.special.bdtr(np.clip(max_losses, 0, discordant), discordant, loss_share)
         conditional_tail[max_losses >= discordant] = 1.0
         conditional_tail[max_losses < 0] = 0.0
 
@@ -173,6 +173,7 @@ def _truncated_binomial(trials: int, rate: float) -> tuple[IntArray, FloatArray]
     radius = exponent / 3 + math.sqrt(exponent**2 / 9 + 2 * exponent * variance)
     values = np.arange(max(math.floor(mean - radius), 0), min(math.ceil(mean + radius), trials) + 1)
 
+    gammaln = scipy.special.gammaln
     log_combinations = gammaln(trials + 1) - gammaln(values + 1) - gammaln(trials - values + 1)
-    pmf = np.exp(log_combinations + xlogy(values, rate) + xlog1py(trials - values, -rate))
+    pmf = np.exp(log_combinations + scipy.special.xlogy(values, rate) + scipy.special.xlog1py(trials - values, -rate))
     return values, pmf

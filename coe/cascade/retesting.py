@@ -12,7 +12,7 @@ from __future__ import annotations
 import math
 from collections.abc import Iterator, Mapping, Sequence
 
-from scipy.special import ndtri
+import scipy  # It imports its subpackages on first use.
 
 from coe.cascade.candidates import expected_certified_cost, min_safety_margin
 from coe.cascade.certify import initial_levels
@@ -88,7 +88,7 @@ def _pass_scores(front: Front, level: float) -> Iterator[float]:
     """Yield the standard errors by which each point passes, at the level that its part of the sequence starts with."""
     for point, initial_level in zip(tested_points(front), initial_levels(front, level), strict=True):
         level = initial_level or level
-        yield min_safety_margin(point, front.claim, front.epsilon) + float(ndtri(level))
+        yield min_safety_margin(point, front.claim, front.epsilon) + float(scipy.special.ndtri(level))
 
 
 def _has_cheaper_accuracy(current: Front, tested: Sequence[Front], costs: UnitCosts) -> bool:

@@ -18,8 +18,8 @@ from dataclasses import dataclass, fields, replace
 from typing import Any, Literal, NamedTuple
 
 import numpy as np
+import scipy  # It imports its subpackages on first use.
 from numpy.typing import NDArray
-from scipy.special import bdtrc
 
 from coe.types import BoolArray, FloatArray, IntArray, Looks, Probabilities
 
@@ -151,7 +151,7 @@ class History:
 
 def is_refuted(differing: int, rows: int, epsilon: float, delta: float) -> bool:
     """Return whether a cascade differs on significantly more rows of a uniform sample than its limit allows."""
-    return differing > 0 and bool(bdtrc(differing - 1, rows, epsilon) <= delta)
+    return differing > 0 and bool(scipy.special.bdtrc(differing - 1, rows, epsilon) <= delta)
 
 
 class Cost(NamedTuple):

@@ -12,7 +12,7 @@ from __future__ import annotations
 import math
 
 import numpy as np
-from scipy.special import stdtrit
+import scipy  # It imports its subpackages on first use.
 
 from coe.types import BoolArray, IntArray
 from coe.types.cascades import BlockLosses
@@ -49,4 +49,4 @@ def block_upper_bound(blocks: BlockLosses, delta: float) -> float:
 
     risk = losses.sum() / rows.sum()
     standard_error = math.sqrt(len(rows) * np.var(losses - risk * rows, ddof=1)) / rows.sum()
-    return min(1.0, float(risk + stdtrit(len(rows) - 1, 1 - delta) * standard_error))
+    return min(1.0, float(risk + scipy.special.stdtrit(len(rows) - 1, 1 - delta) * standard_error))

@@ -7,7 +7,7 @@ from collections.abc import Sequence
 from dataclasses import dataclass, field
 
 import numpy as np
-from scipy.special import stdtrit
+import scipy  # It imports its subpackages on first use.
 
 from coe.cost.fees import call_fee_usd, servers_usd_per_hour
 from coe.cost.model import usd_per_busy_s
@@ -188,5 +188,6 @@ def interval(values: Sequence[float]) -> tuple[float, float]:
     mean = float(np.mean(values))
     if len(values) < 2:
         return mean, math.inf
-    half = stdtrit(len(values) - 1, 0.5 + CONFIDENCE / 2) * np.std(values, ddof=1) / math.sqrt(len(values))
+    quantile = scipy.special.stdtrit(len(values) - 1, 0.5 + CONFIDENCE / 2)
+    half = quantile * np.std(values, ddof=1) / math.sqrt(len(values))
     return mean, float(half)

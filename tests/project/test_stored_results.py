@@ -29,7 +29,7 @@ CHECK = """
 import sys
 from coe.cli.main import run
 code = run(["-q", "check", sys.argv[1]])
-print(code, [name for name in ("httpx", "numba", "scipy.optimize") if name in sys.modules])
+print(code, [name for name in ("httpx", "numba", "scipy.optimize", "scipy.special") if name in sys.modules])
 """
 
 
@@ -103,7 +103,7 @@ def test_an_unchanged_check_prints_the_same_without_importing_the_solvers(tmp_pa
     first = subprocess.check_output(command, env=environment, text=True).splitlines()
     second = subprocess.check_output(command, env=environment, text=True).splitlines()
 
-    assert first[-1] == "0 ['numba', 'scipy.optimize']"
+    assert first[-1] == "0 ['numba', 'scipy.optimize', 'scipy.special']"
     assert second == [*first[:-1], "0 []"]
 
 

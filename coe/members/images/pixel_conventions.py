@@ -14,7 +14,7 @@ from pathlib import Path
 from typing import Any
 
 import numpy as np
-from scipy.special import bdtr
+import scipy  # It imports its subpackages on first use.
 
 from coe.data.dataset import DataSet
 from coe.errors import InvalidInput, Problem
@@ -84,7 +84,7 @@ class _Trial:
         """Return whether it is more accurate by a one-sided exact McNemar test."""
         wins = int((self.is_correct & ~other.is_correct).sum())
         losses = int((~self.is_correct & other.is_correct).sum())
-        return wins > losses and bool(bdtr(losses, wins + losses, 0.5) <= level)
+        return wins > losses and bool(scipy.special.bdtr(losses, wins + losses, 0.5) <= level)
 
 
 @dataclass(frozen=True)
