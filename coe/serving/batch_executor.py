@@ -9,7 +9,6 @@ import sys
 import time
 from collections.abc import Callable
 from functools import partial
-from statistics import median
 
 import numpy as np
 
@@ -28,10 +27,6 @@ MAX_FAILURES = 3
 
 MAX_ERROR_CHARS = 300
 
-TIMED_BATCHES = 5
-MAX_TIMING_S = 2.0
-"""The time after which a starting replica begins no further one of them."""
-
 _GPU_ERROR = re.compile(r"cuda|cudnn|cublas|same device|hip error", re.IGNORECASE)
 
 Attempt = Callable[[Batch], BatchReply]
@@ -46,6 +41,11 @@ class BatchExecutor:
         device: Its device.
         probe: A batch that shows after a failure whether a GPU is still usable.
         simulated_s: On a simulated accelerator, returns the least time that a batch of a given size takes.
+
+    Attributes:
+        full_batch: The time of a full batch, which every reply carries.
+        launch_s: The busy time of one item without neighbors. On a GPU, that is mostly the host's time to launch the
+            kernels, for which replicas take no turns. Busy neighbors therefore never reduce a batch's time below it.
     """
 
     def __init__(
@@ -59,26 +59,11 @@ class BatchExecutor:
         self._node = node
         self._probe = probe
         self._simulated_s = simulated_s
-        self._full_batch: TimedBatch | None = None
+        self.full_batch: TimedBatch | None = None
+        self.launch_s = 0.0
 
         shares_gpu = device.gpu and device.share < 1
         self._turns = GpuTurns(os.environ.get("CUDA_VISIBLE_DEVICES", "")) if shares_gpu else None
-
-    def time_full_batch(self, runner: Checked, batch: Batch) -> None:
-        """Run a warm model on a full batch a few times. Later replies carry the median time, unless the model fails."""
-
-        def work() -> MemberReply:
-            return MemberReply(runner.ask(batch.copy()).probs, busy_s=0.0)
-
-        times_s: list[float] = []
-        try:
-            while len(times_s) < TIMED_BATCHES and sum(times_s) < MAX_TIMING_S:
-                times_s.append(self.timed(work, len(batch)).busy_s)
-        except Exception as error:  # the batch is synthetic
-            log.warning("could not time a full batch: %s", error_line(error))
-            return
-
-        self._full_batch = TimedBatch(len(batch), median(times_s))
 
     def run(self, runner: Checked, batch: Batch) -> MemberReply:
         """Return a model's reply to a batch, with the busy time."""
@@ -109,9 +94,10 @@ class BatchExecutor:
         finally:
             shares = 1.0 if self._turns is None else self._turns.end() / self.device.share
 
-        busy_s = shares * (time.perf_counter() - start_s)
+        elapsed_s = time.perf_counter() - start_s
+        busy_s = max(shares * elapsed_s, min(self.launch_s, elapsed_s / self.device.share))
         is_simulated = self._simulated_s is not None
-        return reply._replace(busy_s=busy_s, node=self._node, is_simulated=is_simulated, full_batch=self._full_batch)
+        return reply._replace(busy_s=busy_s, node=self._node, is_simulated=is_simulated, full_batch=self.full_batch)
 
     def _untimed_reply(self, runner: Checked, batch: Batch) -> MemberReply:
         outputs = self.predict(runner, batch)

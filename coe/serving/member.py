@@ -25,9 +25,10 @@ from coe.members.devices.assignment import CPU
 from coe.members.fees import item_fees_usd
 from coe.router.queries import MemberReply
 from coe.serving.batch_executor import BatchExecutor
+from coe.serving.full_batch import calibrate
 from coe.serving.gpu_layout import GpuReservation
 from coe.serving.logs import write_to_serves_log
-from coe.serving.model_loading import can_time_full_batch, check_outputs, loaded, replica_device
+from coe.serving.model_loading import check_outputs, loaded, replica_device
 from coe.serving.pipeline import build_pipeline
 from coe.serving.replica_server import PredictBatch, ReplicaServer
 from coe.serving.transport import Address
@@ -79,12 +80,14 @@ class MemberReplica:
         # Separate preprocessing pays if several models can share it, or if it can overlap with a GPU's work.
         has_preprocessing = pool.is_picture or pool.member(placement.member).tokenization == "pipelined"
         if placement.shared or (has_preprocessing and executor.device.gpu):
-            return build_pipeline(self._load_model, pool, placement, executor).submit
+            predict: PredictBatch = build_pipeline(self._load_model, pool, placement, executor).submit
+        else:
+            predict = partial(executor.run, self._load_model(placement.member))
 
-        runner = self._load_model(placement.member)
-        if can_time_full_batch(pool, placement, executor.device):
-            executor.time_full_batch(runner, blank_batch(pool, placement.batch_size))
-        return partial(executor.run, runner)
+        # The times of a machine that stands in for the planned device are no evidence.
+        if self._device is not None and simulated_device() is None:
+            calibrate(executor, predict, pool, placement, Path(self._base_dir or "."))
+        return predict
 
     def _load_model(self, name: str) -> Checked:
         """Load and warm up one model, and run its self-check."""

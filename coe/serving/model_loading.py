@@ -114,15 +114,6 @@ def _start(
     return runner
 
 
-def can_time_full_batch(pool: Pool, placement: Placement, device: Device) -> bool:
-    """Return whether a synthetic batch takes as long as a real one.
-
-    It does for arrays on a GPU. The work for a text, an image file or a decision tree depends on the content.
-    """
-    is_warmed_up = pool.member(placement.member).traits.needs_warm_up
-    return bool(device.gpu) and pool.is_array and is_warmed_up
-
-
 def check_outputs(runner: Checked, pool: Pool, placement: Placement, base_dir: str, device: Device | None) -> str:
     """Run a loaded model's self-check. Log and return its alert, or return an empty string if there is none.
 

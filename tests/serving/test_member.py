@@ -15,6 +15,7 @@ from coe.members.base import BatchReply
 from coe.members.interface import ServerLost
 from coe.router.queries import DeviceLost, Votes
 from coe.serving.batch_executor import BatchExecutor
+from coe.serving.full_batch import time_batch
 from coe.serving.replica_server import ReplicaServer
 from coe.serving.transport import MemberError, ReplicaConnection
 from coe.types import MISSING_VOTE
@@ -39,7 +40,7 @@ def served(runner: Any) -> ReplicaServer:
 def test_replies_carry_the_time_of_a_full_batch(item: int, timed_items: int | None) -> None:
     runner: Any = Fragile()
     executor = BatchExecutor("node", simulated_s=lambda items: items / 16_000)
-    executor.time_full_batch(runner, np.full((16, 1), item))
+    executor.full_batch = time_batch(partial(executor.run, runner), np.full((16, 1), item))
 
     async def asked() -> None:
         server = ReplicaServer("r1", HERE, lambda: partial(executor.run, runner))

@@ -187,6 +187,18 @@ def run_self_check(member: Member, predict: Predict, folder: Path, *, on_gpu: bo
         return f"running the sample rows raised {type(error).__name__}"
 
 
+def data_rows(member: Member, folder: Path) -> Batch | None:
+    """Return the inputs of a model's sample, or None unless it has rows of the data."""
+    try:
+        sample = _read_sample(folder, sample_file(member.name))
+    except UnreadableSample:  # the self-check reports it
+        return None
+
+    if sample is None or sample.origin == "synthetic" or sample.fingerprint != member.sha256:
+        return None
+    return sample.rows
+
+
 def _read_sample(folder: Path, name: str) -> CheckSample | None:
     try:
         return CheckSample.from_json((folder / name).read_text(encoding="utf-8"))
