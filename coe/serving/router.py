@@ -128,6 +128,7 @@ class BoundRouter:
         probabilities: bool = False,
         top_k: int | None = None,
         partial: bool = False,
+        test: bool = False,
     ) -> dict[str, Any]:
         """Classify items for another deployment: ``serve.get_app_handle(name).predict.remote(items)``.
 
@@ -139,6 +140,7 @@ class BoundRouter:
             probabilities: Whether to add each item's class probabilities.
             top_k: The number of most probable classes to add for each item.
             partial: Whether an item with an invalid input gets an `error` instead of failing the call.
+            test: Whether this is test traffic, which is billed and timed, but not sampled, audited or planned for.
 
         Returns:
             The body that `/predict` responds with: ``{"answers": [...]}``.
@@ -155,6 +157,7 @@ class BoundRouter:
             probabilities=probabilities,
             top_k=top_k,
             partial=partial,
+            test=test,
         )
 
     async def metrics(self) -> str:

@@ -261,3 +261,11 @@ def test_traced_call_has_a_span_without_inputs():
     (span,) = exporter.get_finished_spans()
     assert span.name == "predict"
     assert "private" not in span.to_json()
+
+
+@pytest.mark.parametrize("is_test", [True, False])
+def test_a_call_can_be_marked_as_test_traffic(is_test):
+    endpoints = Endpoints()
+    endpoints.call(NUMBERS, test=is_test)
+
+    assert endpoints.router.test_requests == is_test

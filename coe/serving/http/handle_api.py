@@ -32,7 +32,7 @@ from coe.serving.http.truncation import ask_within_limits
 from coe.types import Pool
 from coe.web.access import AccessPolicy
 from coe.web.access_log import log_line
-from coe.web.request_context import RequestContext, UniqueIds
+from coe.web.request_context import TEST_HEADER, RequestContext, UniqueIds
 
 ANONYMOUS_CLIENT = "cluster"
 """The client that all handle calls count as if the service has no tokens."""
@@ -69,9 +69,11 @@ class HandleApi:
         probabilities: bool = False,
         top_k: int | None = None,
         partial: bool = False,
+        test: bool = False,
     ) -> dict[str, Any]:
         """Classify items and return the body that `/predict` would. See `Router.predict` for the arguments."""
-        context = RequestContext(next(self._fresh_ids), ANONYMOUS_CLIENT, started_s=self._clock())
+        headers = {TEST_HEADER: "1"} if test else {}
+        context = RequestContext(next(self._fresh_ids), ANONYMOUS_CLIENT, started_s=self._clock(), headers=headers)
         pool = self._service.plan.pool
         status = 500
 
