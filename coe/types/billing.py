@@ -213,6 +213,7 @@ class Statement:
         period: The time that it covers.
         reconciliation: The comparison with a billing export; None without an export.
         daily_charges: The costs by day if `charges` are monthly, as a gateway's are; otherwise None.
+        shortfall: A sentence for each plan that missed its SLO in the period.
     """
 
     charges: tuple[Charge, ...]
@@ -220,6 +221,7 @@ class Statement:
     period: BillingPeriod = BillingPeriod()
     reconciliation: tuple[NodeHours, ...] | None = None
     daily_charges: tuple[Charge, ...] | None = None
+    shortfall: tuple[str, ...] = ()
 
 
 def month_period(month: str, zone: tzinfo = UTC) -> tuple[float, float]:

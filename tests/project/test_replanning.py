@@ -23,6 +23,7 @@ from coe.project.on_cluster import remember, remote_ledger, update_command
 from coe.project.opening import kind_of
 from coe.project.statement import statement
 from coe.report.money import monthly
+from coe.report.views.statement import render_statement, statement_page
 from coe.router.queries import MemberReply
 from coe.types.batch_times import TimedBatch
 from coe.types.records import NodeSpan
@@ -119,6 +120,11 @@ def test_a_slow_model_is_named_and_gets_the_plan_for_its_true_time(project, temp
     assert re.search(r"Likely cause: large on c7i.large takes 3\d\d ms per item \(planned: 150 ms\)", view.alarms[0])
     assert "coe up applies that plan" in view.alarms[0]
     assert "Likely cause: large on c7i.large takes" in run(project.folder, "report").text
+    for text in (view.window("all").shortfall, run(project.folder, "report", "--all").text):
+        assert "MISSED the SLO" in text.partition("$")[0]
+    charges = statement(kind_of(project))
+    assert "MISSED the SLO" in render_statement(charges).partition("$")[0]
+    assert re.search("<h1>[^<]*MISSED the SLO", statement_page("shop", charges))
     assert project.plan() == first, "only coe check changes the plan"
 
     check = project.check()

@@ -17,6 +17,7 @@ from coe.project.ledgers import providers_of
 from coe.report import formatting
 from coe.report.findings.notes import hourly_load_notes
 from coe.report.findings.precision import BUCKETED
+from coe.report.findings.shortfall import missed_slos
 from coe.report.pricing.as_paid import as_paid
 from coe.report.pricing.baseline import as_served, split_saving
 from coe.report.pricing.bill import Bill, price_usage
@@ -44,11 +45,12 @@ class _Part(NamedTuple):
 
 
 class _PlanCharges(NamedTuple):
-    """One plan's daily lines at its own prices, their node time, and notes."""
+    """One plan's daily lines at its own prices, their node time, notes, and the report behind them."""
 
     lines: list[Charge]
     usage: list[Charge]
     notes: list[str]
+    report: Report
 
 
 def charges_of(project: ClassifierProject, export: Export | None, period: BillingPeriod) -> Statement:
@@ -62,6 +64,7 @@ def charges_of(project: ClassifierProject, export: Export | None, period: Billin
     served_plans, notes = bills.served_plans_in(project, period.bounds)
     lines: list[Charge] = []
     usage: list[Charge] = []
+    reports: list[Report] = []
     days: dict[float, HourSums] = {}
 
     for served in served_plans:
@@ -74,6 +77,7 @@ def charges_of(project: ClassifierProject, export: Export | None, period: Billin
         lines += planned.lines
         usage += planned.usage
         notes += planned.notes
+        reports.append(planned.report)
 
         for hour in sums.hours:
             start_s, _ = period.day_of(hour.start_s)
@@ -84,7 +88,8 @@ def charges_of(project: ClassifierProject, export: Export | None, period: Billin
 
     settings = project.file.service.billing
     notes += split_notes(paid.charges, days, settings, period)
-    return replace(paid, charges=tuple(by_team(paid.charges, days, settings, period)), notes=(*paid.notes, *notes))
+    charges = tuple(by_team(paid.charges, days, settings, period))
+    return replace(paid, charges=charges, notes=(*paid.notes, *notes), shortfall=tuple(missed_slos(reports)))
 
 
 def _plan_charges(
@@ -124,7 +129,7 @@ def _plan_charges(
         notes += hourly_load_notes(as_served(plan, whole), whole)
     elif len(plan.cascade.members) > 1:
         notes.append("Savings are not listed for days on which the baseline cost is unknown.")
-    return _PlanCharges(lines, usage, notes)
+    return _PlanCharges(lines, usage, notes, report)
 
 
 def _parts(plan: Plan, sums: LedgerSums, period_of: PeriodOf) -> Iterator[_Part]:

@@ -2,7 +2,7 @@
 
 from __future__ import annotations
 
-from collections.abc import Iterator
+from collections.abc import Iterable, Iterator
 
 from coe.errors import Command
 from coe.report import formatting
@@ -36,17 +36,32 @@ def shortfall(report: Report, failures: Failures) -> Iterator[str]:
             yield f"MISSED the {_LIMIT_NAMES[promise.name]}: {promise.observed} (target: {promise.promised})."
 
 
+def describe_missed_slo(latency: Latency | None, answered: int, requests: int) -> str:
+    """Return the sentence with which every view begins if the SLO was missed; otherwise an empty string."""
+    if latency is None or not misses_slo(latency):
+        return ""
+    if latency.observed_s is None:
+        return f"MISSED the SLO: {answered:,} of {requests:,} queries were answered."
+
+    observed = f"p{100 * latency.quantile:.4g} latency was {formatting.seconds(latency.observed_s)}"
+    return f"MISSED the SLO: {observed} (target: {formatting.seconds(latency.promised_s)})."
+
+
+def missed_slos(reports: Iterable[Report]) -> Iterator[str]:
+    """Yield a sentence for each of several plans that missed its SLO."""
+    for report in reports:
+        if missed := describe_missed_slo(report.latency, report.served.answered, report.served.requests):
+            yield f"The plan served from {formatting.moment(report.window.start_s)} {missed}"
+
+
 def _missed_slo(report: Report, latency: Latency, failures: Failures) -> Iterator[str]:
     served = report.served
+    yield describe_missed_slo(latency, served.answered, served.requests)
+    yield from _outage(failures)
     if latency.observed_s is not None:
-        observed = f"p{100 * latency.quantile:.4g} latency was {formatting.seconds(latency.observed_s)}"
-        yield f"MISSED the SLO: {observed} (target: {formatting.seconds(latency.promised_s)})."
-        yield from _outage(failures)
         yield _likely_cause(report)
         return
 
-    yield f"MISSED the SLO: {served.answered:,} of {served.requests:,} queries were answered."
-    yield from _outage(failures)
     if served.answered:
         yield "The load below counts only the answers, so do not rely on its saving."
 

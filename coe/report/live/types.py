@@ -158,6 +158,8 @@ class LiveWindow(FrozenModel):
     """What one has to know beside it."""
     latency_s: NotNegative | None = None
     """Time within which the promised share of the requests was answered; None where fewer were."""
+    shortfall: str = ""
+    """If the window missed the SLO, the sentence that the page shows before `headline`."""
 
 
 class LiveView(FrozenModel):

@@ -12,11 +12,13 @@ from typing import NamedTuple
 from coe.report import formatting
 from coe.report.findings.against_plan import rule_in_words
 from coe.report.findings.headline import below_headline, headline
+from coe.report.findings.latency import running_latency
 from coe.report.findings.monitoring import needs_monitoring, not_monitored, shadow_findings, shift_alert
 from coe.report.findings.notes import hourly_load_notes, startup_notes
 from coe.report.findings.quality import Quality, claimed
 from coe.report.findings.replanning import replanning, speed_rows
 from coe.report.findings.served_summary import served_summary
+from coe.report.findings.shortfall import describe_missed_slo
 from coe.report.live.alerts import alerts
 from coe.report.live.types import LiveCalls, LiveCost, LiveMoment, LiveTier, LiveView, LiveWindow, WindowName
 from coe.report.money import SAME
@@ -190,6 +192,7 @@ def _window(running: RunningTotals, name: WindowName, now_s: float, findings: _F
         is_saving=sums.answers > 0 and _is_saving(comparison),
         saving=verdict.sentence,
         headline=verdict,
+        shortfall=describe_missed_slo(running_latency(plan, sums), sums.answers, sums.requests),
         notes=(
             *_shadow_notes(running, now_s),
             *_notes(comparison, usage, name),

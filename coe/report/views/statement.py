@@ -24,7 +24,8 @@ def render_statement(statement: Statement) -> str:
     """Return the total and the costs by category, model and team as plain text."""
     total = f"{formatting.usd(total_usd(statement.charges))} in total, {_time(statement)}."
     return in_text(
-        [total, *_saving(statement)], [*_breakdowns(statement), *_reconciliation(statement), *_notes(statement)]
+        [*statement.shortfall, total, *_saving(statement)],
+        [*_breakdowns(statement), *_reconciliation(statement), *_notes(statement)],
     )
 
 
@@ -33,12 +34,17 @@ def statement_page(project: str, statement: Statement) -> str:
     days = days_of(statement)
     sections = [_by_day(statement, days), *_reconciliation(statement), *_notes(statement), *_breakdowns(statement)]
 
+    total = f"{formatting.usd(total_usd(statement.charges))} in total"
+    answer, *faults = statement.shortfall or (total,)
+    period = f"{total}, {_time(statement)}." if statement.shortfall else f"{_time(statement)}."
+
     return page(
         f"{project}, {statement.period.month}" if statement.period.month else project,
-        f"{formatting.usd(total_usd(statement.charges))} in total",
-        " ".join([f"{_time(statement)}.", *_saving(statement)]),
+        answer,
+        " ".join([period, *_saving(statement)]),
         sections,
         "--json and --focus list the same charges line by line",
+        faults=faults,
         cards=f"<div class=cards>{''.join(_cards(statement))}</div>\n",
         drawn={"days": daily_plot(days)},
     )

@@ -9,7 +9,7 @@ from coe.cost.model import HOURS_PER_MONTH
 from coe.errors import Command
 from coe.report import formatting
 from coe.report.findings.precision import BUCKETED
-from coe.report.findings.shortfall import remaining_cause
+from coe.report.findings.shortfall import missed_slos, remaining_cause
 from coe.report.money import dollars
 from coe.report.types import Report
 from coe.report.views.sections import Section, Table, TableRow, cascade, sections, traffic
@@ -112,7 +112,7 @@ def render_history(bills: Sequence[Report]) -> str:
     total = TableRow(("= total", f"{sum(answers):,}", money[-1], ""), "sum")
     table = Table(("since", "answers", "cost", "cascade"), "lrrl", (*rows, total))
     said = tuple(dict.fromkeys([*notes, *bases, *unknown]))
-    return in_text([], [Section("history", "All deployed plans", table, said)])
+    return in_text(list(missed_slos(bills)), [Section("history", "All deployed plans", table, said)])
 
 
 def in_text(head: Sequence[str], parts: Iterable[Section]) -> str:
