@@ -24,7 +24,7 @@ from coe.ledger.part import sums_path
 from coe.ledger.summing import Tally
 from coe.storage.permissions import private_mode
 from coe.types.records import Auditing, NodeSpan
-from coe.types.sums import HourSums, RouterFacts, Work, add_counts, add_work
+from coe.types.sums import HourSums, RouterFacts, Work, add_counts, add_work, highest
 
 HOURS = 6
 """Hours in a file before the next is begun: few files a month, and little to write again."""
@@ -113,6 +113,8 @@ class SumsWriter:
         """Their costs, likewise."""
         self.test_traffic: list[HourSums] = []
         """Counts of test queries, which the next `save` adds to their hours."""
+        self.burst_per_s: float | None = None
+        """The largest burst, which the next `save` adds to the latest hour."""
         self.facts = RouterFacts()
 
     def following(self) -> Tally:
@@ -132,6 +134,11 @@ class SumsWriter:
 
         tally.merge(replace(hour, auditing=tally.auditing) for hour in self.test_traffic)
         self.test_traffic = []
+
+        if self.burst_per_s is not None and (busy := [hour for hour in tally.hours if hour.requests]):
+            latest = max(busy, key=lambda hour: hour.start_s)
+            latest.burst_per_s = highest(latest.burst_per_s, self.burst_per_s)
+            self.burst_per_s = None
 
         if self.teams and tally.hours:
             latest = max(tally.hours, key=lambda hour: hour.start_s)

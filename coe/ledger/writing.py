@@ -31,7 +31,7 @@ from coe.ledger.unwritten import MarkerFile, Unwritten, plan_prefix
 from coe.storage.permissions import close_file, is_shared, private_folder
 from coe.types import LedgerLimits, Plan
 from coe.types.records import Answer, Record
-from coe.types.sums import HOUR_S, HourSums, RouterFacts, Work, add_counts, add_work
+from coe.types.sums import HOUR_S, HourSums, RouterFacts, Work, add_counts, add_work, highest
 
 RECORDS_PER_WRITE = 2000
 """The size of one write, which bounds the work that is wasted on a full disk."""
@@ -112,6 +112,7 @@ class Ledger:
         self._buffer: list[Record] = []
         self._queries_by_team: dict[str, int] = {}
         self._test_traffic: dict[float, HourSums] = {}
+        self._burst_per_s: float | None = None
         self._work_by_team: dict[str, Work] = {}
         self._overflow = LostRecords()
         """Records that did not fit into the buffer since the last flush."""
@@ -206,6 +207,10 @@ class Ledger:
         hour.test_requests += requests
         add_counts(hour.test_reach, reach)
 
+    def note_burst(self, burst_per_s: float) -> None:
+        """Raise the latest hour's `burst_per_s` to at least this load."""
+        self._burst_per_s = highest(self._burst_per_s, burst_per_s)
+
     def store_facts(self, facts: RouterFacts) -> None:
         """Have the next write save the router's facts with the sums."""
         self._sums.facts = facts
@@ -272,6 +277,8 @@ class Ledger:
         self._work_by_team.clear()
         self._sums.test_traffic += self._test_traffic.values()
         self._test_traffic.clear()
+        self._sums.burst_per_s = highest(self._sums.burst_per_s, self._burst_per_s)
+        self._burst_per_s = None
 
         overflow = self._overflow
         self._overflow = LostRecords()

@@ -364,7 +364,10 @@ class ActivePlan:
         self.jobs.start()
         if isinstance(items, LoadTestItems):
             self._recorder.count_test_requests(len(items))
-        elif self._inputs is not None:
+            return
+
+        self._recorder.count_client_requests(len(items), self.router_count)
+        if self._inputs is not None:
             self._inputs.offer(items, self._clock())
 
     def count_queries(self, team: str, queries: int, usd: float | None) -> None:

@@ -10,6 +10,7 @@ from coe.cluster.nodes import Node, possible_offers
 from coe.cost.fees import deployment_placements, replica_usd_per_hour
 from coe.ledger import Ledger, LedgerState
 from coe.report.money import parts_of_machine
+from coe.router.bursts import BurstMeter
 from coe.serving.node_meter import NodeMeter
 from coe.serving.replica_discovery import EVERY_S
 from coe.types import Plan, PlannedNodes
@@ -58,6 +59,7 @@ class Recorder:
         self._clock = clock
         self._observe = observe
         self._has_new_records = False
+        self._bursts = BurstMeter()
 
         self.started_s = clock()
         self.recorded_until_s = self.started_s
@@ -88,6 +90,11 @@ class Recorder:
         """Add queries and their cost to a team's share of the bill."""
         if self._ledger is not None:
             self._ledger.count_queries(team, queries, usd)
+
+    def count_client_requests(self, count: int, routers: int) -> None:
+        """Note the arrival of clients' queries at one of several routers, which get equal parts of a burst."""
+        if self._ledger is not None and (burst_per_s := self._bursts.add(count, self._clock())) is not None:
+            self._ledger.note_burst(routers * burst_per_s)
 
     def count_test_requests(self, count: int) -> None:
         """Note the arrival of test queries."""

@@ -135,6 +135,8 @@ class HourSums:
     """The part of `requests` that was marked as test traffic."""
     test_reach: dict[int, int] = field(default_factory=dict)
     """The test queries that the first tier admitted, and those that escalated to each later tier."""
+    burst_per_s: float | None = None
+    """The clients' highest load in a few seconds, beyond chance (`coe.router.bursts`). None up to release 0.9.0."""
 
     @property
     def client_requests(self) -> int:
@@ -158,6 +160,7 @@ class HourSums:
         self.starting += other.starting
         self.test_requests += other.test_requests
         add_counts(self.test_reach, other.test_reach)
+        self.burst_per_s = highest(self.burst_per_s, other.burst_per_s)
         self.estimate_variance += other.estimate_variance
         self.degraded += other.degraded
         add_counts(self.answered, other.answered)
@@ -229,6 +232,11 @@ def bucket_counts(times_s: FloatArray, weight: int = 1) -> dict[int, int]:
     buckets = np.ceil(np.log(times_s.clip(LEAST, MOST)) / math.log(GAMMA)).astype(np.int64)
     found, counts = np.unique(buckets, return_counts=True)
     return dict(zip(found.tolist(), (weight * counts).tolist(), strict=True))
+
+
+def highest(*values: float | None) -> float | None:
+    """Return the highest of the values that are known, or None if none is."""
+    return max((value for value in values if value is not None), default=None)
 
 
 def add_counts(counts: dict[K, int], more: Mapping[K, int]) -> None:
