@@ -128,7 +128,7 @@ NOTE_CODES: dict[NoteCode, str] = {
     "log_status": "Whether the reference model was compared with its logged answers.",
     "plan_change": "The running plan beside the new one.",
     "awaiting_evidence": "What the service has yet to show before the plan may shrink.",
-    "promising_gpu": "An unmeasured GPU type could save 10%, with the price of a trial.",
+    "promising_gpu": "An unmeasured instance type could save 10% or is in the new plan, with the price of a trial.",
     "measured_timings": "The timings that the service has measured.",
     "spare_timing": "A timing is for a GPU type outside `machines`.",
     "server_speed_estimated": "An LLM server's speed is estimated.",

@@ -3,30 +3,38 @@
 from __future__ import annotations
 
 from dataclasses import dataclass, replace
-from typing import NamedTuple
+from typing import Any, NamedTuple
 
 import numpy as np
 
 import coe
-from benchmarks.planning.small_projects import CPU_TYPES, GPU_TYPES, TABLE, contested_project, scaled_profiles
+from benchmarks.planning.small_projects import (
+    CPU_TYPES,
+    GPU_TYPES,
+    TABLE,
+    SmallProject,
+    contested_project,
+    scaled_profiles,
+)
 from coe.cascade.evaluate import route
 from coe.cost.estimate import COUNTED_ERROR, HEADROOM
 from coe.report.summarise import gather
 from coe.report.sums.ledger_totals import LedgerTotals
-from coe.report.sums.totals import Totals
+from coe.report.sums.totals import CallTotals, Totals
 from coe.scheduler.corrections import batch_curves, corrected_profiles, reweighted
 from coe.scheduler.request import SPLIT, PlanRequest
 from coe.scheduler.schedule import schedule
 from coe.simulator import verify
 from coe.simulator.arrivals import poisson, stream
-from coe.simulator.trial import Trial
-from coe.types import BatchTiming, Plan, Profile, Profiles
+from coe.simulator.compiled_run import CompiledRun, records_of, run_compiled
+from coe.simulator.figures import placements_of
+from coe.types import BatchTiming, FloatArray, IntArray, Plan, Profile, Profiles
 from coe.types.observations import Observations, ObservedReach
 from coe.types.tables import PredictionTable
 
 DAYS = 30
 FACTORS = (0.4, 2.5)
-QUERIES = 8000
+QUERIES = 20_000
 """The simulated queries that stand for an hour."""
 
 
@@ -62,9 +70,9 @@ class MisestimatedProject:
         profiles = corrected_profiles(self.request.profiles, observations.timings)
         return replace(self.request, profiles=profiles, sample=reweighted(self.request.sample, observations.reaches))
 
-    def plan(self, observations: Observations, target: float | None = None) -> Plan:
-        """Return its plan, optionally with another target utilization for the models."""
-        request = replace(self.corrected(observations), model_utilization=target)
+    def plan(self, observations: Observations, **changes: Any) -> Plan:
+        """Return its plan, optionally with changes to the request."""
+        request = replace(self.corrected(observations), **changes)
         plan = schedule(request)
 
         curves = batch_curves(plan, request.profiles, request.prices)
@@ -76,17 +84,51 @@ class MisestimatedProject:
         share = min(0.99, difficulty * float(np.mean(route(cascade, sample).tier == 1)))
         return reweighted(sample, [ObservedReach(cascade=cascade, reach=(1.0, share), queries=1)])
 
-    def serve(self, plan: Plan, conditions: Conditions, seed: int, queries: int = QUERIES) -> LedgerTotals:
-        """Simulate some queries with the true times."""
+    def serve(self, plan: Plan, conditions: Conditions, seed: int, queries: int = 8000) -> LedgerTotals:
+        """Return the ledger of some queries, which are simulated with the true times."""
+        run = self._simulate(plan, conditions, seed, queries)
+        return gather(plan, records_of(plan, self.queries(conditions.difficulty), run))
+
+    def totals(self, plan: Plan, conditions: Conditions, seed: int, seconds: float) -> Totals:
+        """Return the sums of `serve` that a check reads, scaled to a duration. This needs no record for each query."""
+        run = self._simulate(plan, conditions, seed, QUERIES)
+        scale = conditions.load * plan.workload.rate_per_s * seconds / len(run.load.item)
+
+        totals = Totals(len(plan.cascade.tiers))
+        answered = np.bincount(run.load.routing.tier[run.load.item], minlength=len(totals.answered))
+        totals.answered = [round(scale * count) for count in answered.tolist()]
+
+        calls = run.outcome.calls
+        for number, placement in enumerate(placements_of(plan)):
+            is_own = calls.placement == number
+            sums = totals.calls[plan.cascade.tier_of(placement.member), placement.member, placement.node_type]
+            _add_calls(sums, calls.items[is_own], calls.busy_s[is_own], scale)
+        return totals
+
+    def _simulate(self, plan: Plan, conditions: Conditions, seed: int, queries: int) -> CompiledRun:
         rate_per_s = conditions.load * plan.workload.rate_per_s
         arrival_s = poisson(stream(seed, "arrivals"), rate_per_s, queries / rate_per_s)
 
-        trial = Trial(plan, scaled_profiles(self.truth, conditions.slowdown), self.queries(conditions.difficulty))
-        return gather(plan, trial.run(arrival_s, seed=seed, with_records=True).records)
+        profiles = scaled_profiles(self.truth, conditions.slowdown)
+        return run_compiled(plan, profiles, self.queries(conditions.difficulty), arrival_s, seed=seed)
 
     def meets_slo(self, plan: Plan, difficulty: float) -> bool:
         """Return whether a plan meets its SLO at the peak load, with the true times."""
         return verify.judged(plan, self.truth, self.queries(difficulty), plan.workload.latency_s).kept
+
+
+def _add_calls(sums: CallTotals, items: IntArray, busy_s: FloatArray, scale: float) -> None:
+    sums.calls += scale * len(items)
+    sums.items += scale * int(items.sum())
+    sums.ok_items = sums.items
+    sums.busy_s += scale * float(busy_s.sum())
+
+    # Calls of one size that fall into the same cell of the histogram are added together.
+    cells = 100 * items + np.round(2 * np.log2(busy_s / 1e-6)).astype(np.int64)
+    counts = np.bincount(cells)
+    total_s = np.bincount(cells, busy_s)
+    for cell in np.flatnonzero(counts).tolist():
+        sums.times.add(cell // 100, float(total_s[cell] / counts[cell]), scale * int(counts[cell]))
 
 
 @dataclass(frozen=True)
@@ -136,8 +178,14 @@ def draw_month(seed: int) -> DrawnMonth:
 
 
 def draw_project(seed: int) -> MisestimatedProject:
-    """Return a project with a choice of cascades, whose SLO leaves room for the error of its estimates."""
+    """Return a project with a choice of cascades, whose SLO leaves room for the error of its estimates.
+
+    Most need one or two nodes, so every third has larger models.
+    """
     project = contested_project(2 * seed)
+    if seed % 3 == 2:
+        project = _with_larger_models(project, gpus=np.random.default_rng([seed, 7]).uniform(6, 16))
+
     rng = np.random.default_rng([seed, 4])
     types = [*rng.choice(GPU_TYPES, rng.integers(2, 4), replace=False).tolist(), CPU_TYPES[1]]
     prices = coe.machines(types)
@@ -163,6 +211,17 @@ def draw_project(seed: int) -> MisestimatedProject:
         workload=project.workload.model_copy(update={"latency_s": latency_s}),
     )
     return MisestimatedProject(request, Profiles(profiles=tuple(truth)))
+
+
+def _with_larger_models(project: SmallProject, gpus: float) -> SmallProject:
+    """Scale all times and the SLO, until the large model's escalations need this many T4s in full batches."""
+    workload = project.workload
+    full = project.profiles.find("large", "T4").timings[-1]
+    escalated_per_s = workload.rate_per_s * float(np.mean(route(project.cascade, TABLE).tier == 1))
+    factor = gpus * workload.target_utilisation * full.batch_size / full.latency_p50_s / escalated_per_s
+
+    workload = workload.model_copy(update={"latency_s": factor * workload.latency_s})
+    return replace(project, profiles=scaled_profiles(project.profiles, factor), workload=workload)
 
 
 def _estimate(profile: Profile) -> Profile:

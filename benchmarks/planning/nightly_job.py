@@ -4,13 +4,15 @@ from __future__ import annotations
 
 from dataclasses import dataclass, field, replace
 from functools import partial
+from typing import Any
 
 import numpy as np
 
 from benchmarks.planning.misestimated import Hour, MisestimatedProject
+from benchmarks.planning.shared_results import shared_results
 from coe.report.summarise import summarised
 from coe.report.sums.ledger_totals import LedgerTotals
-from coe.scheduler.automatic_target import automatic_target
+from coe.scheduler.automatic_target import Targets, automatic_targets
 from coe.scheduler.baseline import cheapest_single_model
 from coe.scheduler.corrections import batch_curves
 from coe.scheduler.evidence import ServedTraffic
@@ -19,7 +21,7 @@ from coe.scheduler.schedule import peak_plan
 from coe.scheduler.served_baseline import baseline_inputs, solve_baseline
 from coe.scheduler.stored_timings import Estimates, current_timings
 from coe.scheduler.timing_evidence import updated_timings
-from coe.scheduler.trials import promising_type, with_trial
+from coe.scheduler.trials import promising_type, untried_type, with_trial
 from coe.types import Plan
 from coe.types.batch_times import TimedBatch
 from coe.types.observations import Observations
@@ -40,6 +42,8 @@ class NightlyJob:
     observations: Observations = field(default_factory=Observations)
     _hours: list[ServedTraffic] = field(default_factory=list)
 
+    shared_results = staticmethod(shared_results)
+
     @property
     def _estimates(self) -> Estimates:
         return Estimates(self.project.request.profiles, self.versions)
@@ -56,13 +60,11 @@ class NightlyJob:
         self._hours.append(ServedTraffic(hour.plan, totals, hour.end_s, facts=facts))
 
     def _facts_at_start(self, plan: Plan) -> RouterFacts:
-        """Return the full batches that the replicas on GPUs time after their warm-up, with 5% of noise."""
+        """Return the full batches that the replicas time after their warm-up, with 5% of noise."""
         rng = np.random.default_rng(len(self._hours))
-        on_gpus = {p.deployment for p in plan.placements if plan.device(p).accelerators_per_node}
         timed = (
             (curve.deployment, TimedBatch(round(curve.batch_sizes[-1]), curve.busy_s[-1] * rng.lognormal(0, 0.05)))
             for curve in batch_curves(plan, self.project.truth)
-            if curve.deployment in on_gpus
         )
         return RouterFacts(full_batches=tuple(timed))
 
@@ -81,19 +83,23 @@ class NightlyJob:
             observed_rows="rows" if known.observed_rows or has_seen_whole_cycle(self._hours, sample) else "",
         )
 
-    def target(self) -> float | None:
-        """Return the target of `target_utilization: auto`."""
-        return automatic_target(self.project.corrected(self.observations), self.observations)
+    def targets(self) -> Targets:
+        """Return the targets of `target_utilization: auto`."""
+        return automatic_targets(self.project.corrected(self.observations), self.observations)
 
-    def run_trial(self, plan: Plan) -> bool:
+    def run_trial(self, plan: Plan, running: Plan, **changes: Any) -> bool:
         """Measure the type that the check quotes, without noise. Return whether there is one."""
-        request = self.project.corrected(self.observations)
-        found = promising_type(plan, request, self._estimates.profiles)
-        if found is None:
+        request = replace(self.project.corrected(self.observations), **changes)
+        estimates = self._estimates.profiles
+
+        node_type = untried_type(plan, running, estimates)
+        if node_type is None and (found := promising_type(plan, request, estimates)):
+            node_type = found.node_type
+        if node_type is None:
             return False
 
-        gpu = request.prices.offer(found.node_type).accelerator
-        measured = [profile for profile in self.project.truth.profiles if profile.accelerator == gpu]
+        device = request.prices.offer(node_type).accelerator
+        measured = [profile for profile in self.project.truth.profiles if profile.accelerator == device]
         timings = with_trial(self.observations.timings, measured, self._estimates)
         self.observations = self.observations.model_copy(update={"timings": timings})
         return True
@@ -101,7 +107,7 @@ class NightlyJob:
     def baselines_usd_per_hour(self, plan: Plan, ledger: LedgerTotals) -> tuple[float, float] | None:
         """Return the baseline of a report on some traffic, and that of a check for the same load."""
         request = replace(self.project.corrected(self.observations), is_price_only=False)
-        plan = plan.model_copy(update={"baseline": peak_plan(request).baseline})
+        plan = plan.model_copy(update={"baseline": peak_plan(request.for_cascades(plan.cascade)).baseline})
         inputs = baseline_inputs(plan, request)
         if inputs is None:
             return None

@@ -2,6 +2,7 @@
 
 from __future__ import annotations
 
+from contextlib import nullcontext
 from dataclasses import dataclass, field
 from importlib import import_module
 from itertools import groupby
@@ -23,6 +24,8 @@ class NightlyJob:
     versions: dict[str, str]
     observations: Observations = field(default_factory=Observations)
     _hours: list[Hour] = field(default_factory=list)
+
+    shared_results = nullcontext
 
     def record(self, hour: Hour) -> None:
         """Add an hour to the ledger."""

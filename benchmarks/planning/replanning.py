@@ -6,7 +6,7 @@
 `benchmarks/planning/{replanning,misestimated,nightly_job_0_9,resumable}.py` into a checkout of that release.
 
 Each project has two or three GPU types. Its true times per call and per item are 0.4 to 2.5 times the estimates. An
-hour is scaled up from a short simulation, which equal hours of the same fleet share. Each new plan is deployed at once.
+hour is scaled up from a short simulation, which equal hours of the same fleet share. A new fleet is there at once.
 A seed is left out if it has no plan with the estimates, or none with the true times.
 """
 
@@ -16,10 +16,12 @@ import argparse
 import time
 from collections.abc import Hashable
 from contextlib import suppress
-from dataclasses import fields, replace
+from copy import deepcopy
+from dataclasses import replace
 from functools import partial
 from importlib import import_module
 from statistics import fmean
+from typing import Any
 
 from benchmarks.figures import publish
 from benchmarks.planning.misestimated import DAYS, LOAD_TEST, Conditions, Hour, draw_month, draw_project
@@ -30,7 +32,6 @@ from coe.report.sums.totals import Totals
 from coe.scheduler.evidence import REVISION, model_version
 from coe.scheduler.fleet import cheapest_fleet
 from coe.types import Plan
-from coe.types.batch_times import BatchTimes
 from coe.types.observations import Observations
 from coe.types.sums import HOUR_S
 
@@ -58,6 +59,8 @@ class Operation:
         self.job = module.NightlyJob(self.project, self._versions())
 
         self._plans: dict[Hashable, Plan] = {}
+        self._targets: dict[str, dict[str, float]] = {}
+        self._without_trial: set[Hashable] = set()
         self._hours: dict[Hashable, Totals] = {}
         self._verdicts: dict[Hashable, bool] = {}
         self.plan = self._new_plan()
@@ -65,9 +68,9 @@ class Operation:
         self.changes = 0
         self.trials = 0
 
-    def run(self, days: int = DAYS) -> list[float]:
-        """Serve and replan, and return the rent of each hour."""
-        rents_usd = []
+    def run(self, days: int = DAYS) -> list[Plan]:
+        """Serve and replan, and return the plan of each hour."""
+        plans = []
         for hour in range(self.month.first_hour, 24 * days):
             if hour in self.month.updates:
                 self._revision += 1
@@ -77,8 +80,8 @@ class Operation:
                 self._run_job(hour)
 
             self._serve(hour)
-            rents_usd.append(self.plan.cost.usd_per_hour_allocation)
-        return rents_usd
+            plans.append(self.plan)
+        return plans
 
     def meets_slo(self, plan: Plan) -> bool:
         """Return whether a plan meets its SLO at the peak of a working day."""
@@ -96,8 +99,7 @@ class Operation:
             return
 
         with suppress(Infeasible):
-            while self._job_name in ("trial", "auto") and self.job.run_trial(self._new_plan()):
-                self.trials += 1
+            self._run_trials()
         self._deploy(hour)
 
     def _deploy(self, hour: int) -> None:
@@ -107,19 +109,41 @@ class Operation:
         except Infeasible:  # The running plan stays.
             return
 
+        if _fleet(before) == _fleet(self.plan) and (before.nodes, before.inputs) == (self.plan.nodes, self.plan.inputs):
+            self.plan = before  # The job deploys only if `changes_fleet` is true.
+
         self.changes += before.nodes != self.plan.nodes
         if self.meets_slo(before) and not self.meets_slo(self.plan):
             self.harmful_hours.append(hour)
 
+    def _run_trials(self) -> None:
+        while self._job_name in ("trial", "auto") and self._inputs_key() not in self._without_trial:
+            if self.job.run_trial(self._new_plan(), self.plan, **self._changes()):
+                self.trials += 1
+            else:
+                self._without_trial.add(self._inputs_key())
+
+    def _inputs_key(self) -> Hashable:
+        """Return what a plan depends on, so that it is made only once."""
+        observations = self.job.observations
+        profiles = self.project.corrected(observations).profiles.profiles
+        speeds = tuple((p.error_factor, *((t.latency_p50_s, t.latency_p99_s) for t in p.timings)) for p in profiles)
+        return speeds, tuple((r.cascade.tiers, r.reach) for r in observations.reaches), repr(self._changes())
+
+    def _changes(self) -> dict[str, Any]:
+        if self._job_name != "auto":
+            return {}
+
+        key = self.job.observations.fingerprint()
+        if key not in self._targets:
+            self._targets[key] = self.job.targets()
+        return {"measured_targets": self._targets[key]}
+
     def _new_plan(self) -> Plan:
         observations = self.job.observations
-        request = self.project.corrected(observations)
-        speeds = tuple((p.error_factor, *(t.latency_p99_s for t in p.timings)) for p in request.profiles.profiles)
-
-        is_automatic = self._job_name == "auto"
-        key = observations.fingerprint() if is_automatic else (speeds, repr(observations.reaches))
+        key = self._inputs_key()
         if key not in self._plans:
-            self._plans[key] = self.project.plan(observations, self.job.target() if is_automatic else None)
+            self._plans[key] = self.project.plan(observations, **self._changes())
 
         inputs = {REVISION.format(name): str(self._revision) for name in self.job.versions}
         return self._plans[key].model_copy(update={"inputs": inputs, "observations": observations})
@@ -134,32 +158,15 @@ class Operation:
         tests = None
         if hour in self.month.load_tests:
             tests = self._traffic(LOAD_TEST, LOAD_TEST_S)
-            totals = _scaled(totals, 1.0)
+            totals = deepcopy(totals)
             totals.add_totals(tests)
         self.job.record(Hour(self.plan, totals, tests, (hour + 1) * HOUR_S))
 
     def _traffic(self, conditions: Conditions, seconds: float) -> Totals:
         key = _fleet(self.plan), conditions
         if key not in self._hours:
-            totals = self.project.serve(self.plan, conditions, self._seed + len(self._hours)).totals
-            queries = conditions.load * self.plan.workload.rate_per_s * seconds
-            self._hours[key] = _scaled(totals, queries / totals.requests)
+            self._hours[key] = self.project.totals(self.plan, conditions, self._seed, seconds)
         return self._hours[key]
-
-
-def _scaled(totals: Totals, factor: float) -> Totals:
-    scaled = Totals(len(totals.answered))
-    scaled.answered = [round(factor * count) for count in totals.answered]
-
-    for key, calls in totals.calls.items():
-        for figure in fields(calls):
-            value = getattr(calls, figure.name)
-            if isinstance(value, BatchTimes):
-                value = BatchTimes({cell: [factor * total for total in sums] for cell, sums in value.cells.items()})
-            else:
-                value *= factor
-            setattr(scaled.calls[key], figure.name, value)
-    return scaled
 
 
 def _fleet(plan: Plan) -> Hashable:
@@ -180,7 +187,10 @@ def operate(job: str, seed: int) -> Row:
     if best is None:
         return {"seed": seed}
 
-    last_week_usd = fmean(operation.run()[-WEEK_HOURS:])
+    with operation.job.shared_results():
+        last_week = operation.run()[-WEEK_HOURS:]
+    last_week_usd = fmean(plan.cost.usd_per_hour_allocation for plan in last_week)
+
     baselines = None
     if job == "trial":
         ledger = project.serve(operation.plan, Conditions(load=0.63), seed)
@@ -192,6 +202,8 @@ def operate(job: str, seed: int) -> Row:
         "cost": last_week_usd / best.allocation_usd_per_hour,
         "harmful_hours": operation.harmful_hours,
         "meets_slo": operation.meets_slo(operation.plan),
+        "usd_per_hour": last_week_usd,
+        "too_small": fmean(not operation.meets_slo(plan) for plan in last_week),
         "changes": operation.changes,
         "trials": operation.trials,
         "baselines": baselines,
@@ -204,7 +216,7 @@ def main() -> None:
     parser = argparse.ArgumentParser(description=__doc__, formatter_class=argparse.RawDescriptionHelpFormatter)
     parser.add_argument("--job", choices=JOBS, default="trial")
     parser.add_argument("--projects", type=int, default=50)
-    parser.add_argument("--first-seed", type=int, default=5000)
+    parser.add_argument("--first-seed", type=int, default=6002)
     parser.add_argument("--json", metavar="OUT")
     add_resume_arguments(parser)
     args = parser.parse_args()
@@ -218,7 +230,9 @@ def main() -> None:
         "job": args.job,
         "new plans that miss an SLO which the one before met": sum(len(row["harmful_hours"]) for row in rows),
         "last plans that meet the SLO": sum(row["meets_slo"] for row in rows),
+        "share of the last week on a plan that misses it": fmean(row["too_small"] for row in rows),
         "mean cost of the last week": fmean(row["cost"] for row in rows),
+        "projects within 1.1": sum(row["cost"] <= 1.1 for row in rows),
         "highest": max(row["cost"] for row in rows),
         "mean with five nodes or more": f"{fmean(large):.2f} ({len(large)} projects)" if large else "none",
         "changes of the fleet": fmean(row["changes"] for row in rows),

@@ -369,7 +369,7 @@ def plan(
         typer.Option(
             "--trial",
             metavar="TYPE",
-            help="With --measure: rent one node of this GPU instance type, profile it and release it. "
+            help="With --measure: rent one node of this instance type, profile it and release it. "
             "With --write: add an empty node group for that.",
         ),
     ] = None,

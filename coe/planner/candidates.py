@@ -57,6 +57,8 @@ class PlanningInputs:
     """By a cascade's tiers, the voters that need no spare replica; see `coe.scheduler.spare_voters`."""
     covers_shared_nodes: bool = False
     """Whether such a voter may leave room on its node for other models."""
+    measured_targets: Mapping[str, float] = field(default_factory=dict)
+    """The models whose measurements allow a higher target utilization; see `coe.scheduler.automatic_target`."""
 
 
 class Acceptance(NamedTuple):
@@ -210,6 +212,12 @@ def _problems_with(
     profiles = with_group_profiles(inputs.profiles, groups)
     inputs = replace(inputs, profiles=with_shared_batch_sizes(leads, profiles, inputs.prices, inputs.pins))
     utilization = inputs.model_utilization or inputs.workload.target_utilisation
+    targets = {
+        lead: min(inputs.measured_targets.get(member, utilization) for member in groups.get(lead, (lead,)))
+        for lead in (leads.members if inputs.measured_targets else ())
+    }
+    utilization = max(targets.values(), default=utilization)
+
     changes = {"router_replicas": _min_routers(stats, inputs), "target_utilisation": utilization}
     workload = inputs.workload.model_copy(update=changes)
 
@@ -228,7 +236,7 @@ def _problems_with(
         local = [(workload, offers) for offers in _usable_clusters(leads, inputs, workload, hosted)]
 
     return [
-        replace(problem, shared=groups)
+        replace(problem, shared=groups, member_targets=targets)
         for at_routers, offers in (*local, *remote)
         for problem in _cluster_problems(leads, stats, inputs, at_routers, offers, hosted, outage_per_s)
     ]

@@ -299,7 +299,7 @@ def _load_faults(
             yield f"{member} is assigned less than its load of {significant(demand_per_s)}/s"
 
     for c in replicas:
-        if utilisation(problem, solution, c) > problem.target_utilisation * (1 + TOLERANCE):
+        if utilisation(problem, solution, c) > problem.target_of(member) * (1 + TOLERANCE):
             yield f"{member} is overloaded on {problem.columns[c].offer.node_type}"
 
 

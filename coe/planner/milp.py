@@ -375,7 +375,7 @@ class Program:
 
         runs_on_nodes = any(self._columns[c].api is None for c in columns)
         for c in columns:
-            capacity_per_s = [problem.target_utilisation * throughput for throughput in self._columns[c].full_per_s]
+            capacity_per_s = [problem.target_of(member) * throughput for throughput in self._columns[c].full_per_s]
             if runs_on_nodes and self._columns[c].api is not None:
                 # With its unlimited throughput, a hosted model would get flow at an x_c that rounds to 0.
                 capacity_per_s = [problem.demand_per_s[member]] * len(capacity_per_s)
@@ -427,7 +427,7 @@ class Program:
         """
         model = self._model
         required_per_s = self._problem.demand_per_s[member] / SURVIVING_UTILISATION
-        throughput = {c: self._capacity_per_s(c) / self._problem.target_utilisation for c in columns}
+        throughput = {c: self._capacity_per_s(c) / self._problem.target_of(member) for c in columns}
 
         for j in columns:
             if self._columns[j].api is not None:

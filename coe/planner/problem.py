@@ -63,6 +63,7 @@ class PlacementProblem:
             only that they might fit. The solver sets it when they do not.
         family_limits: The quotas that several types share; see `coe.types.quotas`.
         rents: The rent within the price of each offer whose price includes a disk and an address.
+        member_targets: The members whose target utilization may be lower than `target_utilisation`.
     """
 
     columns: tuple[Column, ...]
@@ -99,6 +100,7 @@ class PlacementProblem:
     starts_in_any_order: bool = False
     family_limits: tuple[FamilyLimit, ...] = ()
     rents: Mapping[str, float] = field(default_factory=dict)
+    member_targets: Mapping[str, float] = field(default_factory=dict)
 
     @property
     def tiers(self) -> int:
@@ -166,6 +168,10 @@ class PlacementProblem:
                 if decoding_vcpus > offer.vcpus - model_vcpus(offer):
                     node_types.add(offer.node_type)
         return frozenset(node_types)
+
+    def target_of(self, member: str) -> float:
+        """Return the target utilization of a member's replicas."""
+        return min(self.target_utilisation, self.member_targets.get(member, math.inf))
 
     def at_utilization(self, utilization: float) -> PlacementProblem:
         """Return the problem with another target utilization for its replicas and links."""
@@ -251,7 +257,7 @@ class PlacementProblem:
 
     def capacity_per_s(self, column: Column) -> float:
         """Return the throughput of one replica at the target utilization, for the member's mix of classes."""
-        return self.target_utilisation * column.mixed_per_s(self.classes[column.member])
+        return self.target_of(column.member) * column.mixed_per_s(self.classes[column.member])
 
     def enough_replicas(self, column: Column) -> int:
         """Return the number of replicas of a column beyond which more never help.
@@ -261,7 +267,7 @@ class PlacementProblem:
         demand_per_s = self.demand_per_s[column.member]
         slowest_class_per_s = min(column.full_per_s)
 
-        for_load = math.ceil(demand_per_s / (self.target_utilisation * slowest_class_per_s) - 1e-9)
+        for_load = math.ceil(demand_per_s / (self.target_of(column.member) * slowest_class_per_s) - 1e-9)
         for_pins = [pin.replicas or 0 for pin in self.counted if pin.allows(column)]
         enough = max(self.min_replicas, for_load, *for_pins)
 

@@ -136,8 +136,8 @@ class Promise(FrozenModel):
     """Share of the load that may run on spot instances, such as `50%`."""
     target_utilization: Annotated[float | Literal["auto"], BeforeValidator(_share_or_auto)] = DEFAULT_UTILIZATION
     """The highest share of a replica's or router's throughput that the peak load may use, such as 80%. A higher target
-    rents fewer nodes, but leaves less room for bursts and wrong timings. `auto` starts at 60%, and rises to at most 80%
-    once the service has measured its models. With autoscaling, the replicas' target is
+    rents fewer nodes, but leaves less room for bursts and wrong timings. `auto` starts at 60%, and rises to at most 82%
+    for each model that the service has measured. With autoscaling, the replicas' target is
     `service.scaling.target_utilization`.
     """
 

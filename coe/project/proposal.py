@@ -197,10 +197,11 @@ def _deployment_lines(guarantee: str, latency: str) -> list[str]:
         "monitoring: audits  # the reference rechecks a sample of answers; with shadow, clients still get its answers",
         "# The guarantee must name the model that you run today. `each_class: auto` protects the recall of rare classes.",
         "# An example: set your own latency SLO and load. Better still, name an export of it: `load: traffic.csv`.",
-        f"promise: {{{guarantee}, each_class: auto, p99: {latency}, load: {{mean: 30/s, peak: 100/s}}}}",
+        f"promise: {{{guarantee}, each_class: auto, target_utilization: auto, "
+        f"p99: {latency}, load: {{mean: 30/s, peak: 100/s}}}}",
         "# Nodes follow the load. If an estimate is wrong or an instance type is sold out, the rent may reach 3 times",
         "# that of the planned peak; or write dollars, such as $5/h. Without `scaling`, the fleet is fixed.",
-        "# For a fixed fleet, add `target_utilization: auto` to `promise`: its headroom shrinks once it is measured.",
+        "# With `target_utilization: auto`, a fixed fleet's headroom shrinks once its models and bursts are measured.",
         "# If a model is down, the queries that need it get 503; with `degraded: answer`, an uncertified answer.",
         "# Monthly statements charge each client's token for the work that it caused.",
         "# On Kubernetes, drains spare the head pod and take one worker at a time. To keep the ledger when pods go, add",

@@ -15,6 +15,7 @@ from __future__ import annotations
 import math
 from collections.abc import Collection, Iterable, Iterator, Mapping, Sequence
 from dataclasses import dataclass
+from functools import cached_property
 from typing import NamedTuple
 
 import numpy as np
@@ -95,7 +96,7 @@ class Speed:
     curve: BatchCurve
     timed_at_start: Slowdown | None = None
 
-    @property
+    @cached_property
     def all_slowdowns(self) -> tuple[Slowdown, ...]:
         """`slowdowns`, followed by `timed_at_start`."""
         return self.slowdowns if self.timed_at_start is None else (*self.slowdowns, self.timed_at_start)
@@ -111,7 +112,7 @@ class Speed:
         """Whether the measured batches are about as efficient as the planned ones."""
         return self._batching_gain <= SIMILAR_FACTOR
 
-    @property
+    @cached_property
     def _batching_gain(self) -> float:
         size = self.all_slowdowns[-1].batch_size
         sizes, busy_s = self.curve.batch_sizes, self.curve.busy_s

@@ -1,12 +1,15 @@
-"""`target_utilization: auto`: a fixed fleet keeps the headroom that its measurements leave a need for.
+"""`target_utilization: auto`: each model of a fixed fleet keeps the headroom that its measurements leave a need for.
 
 A model's time and its share of the queries may each rise by `TOLERANCE` before a check reacts, and its time has a
-measured error. The fleet must carry all three at once, and meet the SLO with one of them. The scheduler adds what
-random arrivals and the stated failures need, as for any target. Whatever has not been measured keeps the default.
+measured error. Its replicas must carry all three during the largest measured burst, and meet the SLO with one of them.
+The scheduler adds what random arrivals and the stated failures need, as for any target. Whatever has not been measured
+keeps the default.
 """
 
 from __future__ import annotations
 
+import math
+from collections.abc import Mapping
 from dataclasses import replace
 
 from coe.errors import Infeasible
@@ -16,65 +19,106 @@ from coe.scheduler.schedule import schedule
 from coe.scheduler.stored_timings import shows_throughput
 from coe.simulator import verify
 from coe.types import Placement, Plan
-from coe.types.observations import Observations
+from coe.types.observations import Observations, ObservedTiming
 
 AUTOMATIC_TARGET = "automatic target"
-"""The key in `Plan.inputs` of the chosen target."""
-TARGETS = (0.8, 0.75, 0.7)
-MAX_BIN_S = 60.0
-"""A recorded load with longer bins hides its bursts."""
+"""The key in `Plan.inputs` of the chosen targets."""
+STEP = 0.05
+"""The amount by which a model's utilization falls if the SLO needs more headroom."""
+
+Targets = dict[str, float]
+"""The target utilization of each model that may exceed the default."""
 
 
 def obstacle(request: PlanRequest, observations: Observations | None) -> str:
     """Return the reason why a request keeps the default target, whatever its plan; otherwise an empty string."""
     if request.scaling is not None:
         return "an autoscaled service has a target of its own"
-    if request.load is not None and request.load.kind == "trace" and request.load.bin_s > MAX_BIN_S:
-        return "a load in bins of over a minute hides its bursts"
     if any(pin.replicas for pin in request.pins):
         return "`placement` fixes the number of replicas"
     if request.workload.sites is not None or any(price.servers for price in request.prices.apis):
         return "the capacity of links and of your own deployments is not measured closely enough"
     if observations is None or not observations.observed_rows:
         return "the service has yet to show a whole daily cycle, with its peak within the planned load"
+    if _max_utilization(0.0, request, observations) <= request.workload.target_utilisation:
+        return f"bursts have reached {_burst_factor(request, observations):.1f} times the planned load"
     return ""
 
 
-def automatic_target(request: PlanRequest, observations: Observations | None) -> float | None:
-    """Return the highest target for the models that the evidence supports, or None for the request's own."""
+def automatic_targets(request: PlanRequest, observations: Observations | None) -> Targets:
+    """Return the highest targets that the evidence supports.
+
+    Each model starts at the target for its best-measured device. Targets fall until the resulting plan is safe.
+    """
     if observations is None or obstacle(request, observations):
-        return None
+        return {}
+
+    by_error = sorted(_own_timings(observations), key=lambda timing: -timing.error)
+    targets = {timing.member: _max_utilization(timing.error, request, observations) for timing in by_error}
 
     default = request.workload.target_utilisation
     at_peak = replace(request.for_price_only(), load=None, progress=None)
-    for target in TARGETS:
+    while targets := {member: target for member, target in sorted(targets.items()) if target > default}:
         try:
-            plan = schedule(replace(at_peak, model_utilization=target))
+            plan = schedule(replace(at_peak, measured_targets=targets))
         except Infeasible:
-            return None
+            return {}
 
-        is_covered = all(
-            p.utilisation <= max(default, _max_utilization(plan, p, observations)) for p in plan.placements
-        )
-        if is_covered and _meets_slo_with_more_work(plan, request):
-            return target
-    return None
-
-
-def _max_utilization(plan: Plan, placement: Placement, observations: Observations) -> float:
-    """Return the highest utilization that a deployment's measurements support; 0 without any of full batches."""
-    errors = [
-        timing.error
-        for timing in observations.timings
-        if timing.member in placement.members
-        and timing.accelerator == plan.device(placement).accelerator
-        and shows_throughput(timing, placement.batch_size)
-        and not timing.is_inherited
-    ]
-    return 1 / ((1 + TOLERANCE) ** 2 * (1 + max(errors))) if len(errors) == len(placement.members) else 0.0
+        lowered = _lowered_targets(plan, targets, request, observations)
+        if not lowered:
+            break
+        targets |= lowered
+    return targets
 
 
-def _meets_slo_with_more_work(plan: Plan, request: PlanRequest) -> bool:
-    workload = plan.workload.model_copy(update={"rate_per_s": (1 + TOLERANCE) * plan.workload.rate_per_s})
-    busier = plan.model_copy(update={"workload": workload})
-    return verify.judged(busier, request.profiles, request.sample, workload.latency_s).kept
+def describe_targets(targets: Mapping[str, float]) -> str:
+    """Name each model's target: ``82% for large, 75% for small``."""
+    return ", ".join(f"{target:.0%} for {member}" for member, target in targets.items())
+
+
+def _lowered_targets(plan: Plan, targets: Targets, request: PlanRequest, observations: Observations) -> Targets:
+    """Return lower targets for the models that a plan loads beyond their evidence, or beyond what the SLO allows."""
+    default = request.workload.target_utilisation
+    raised = [(p, member) for p in plan.placements for member in p.members if member in targets]
+    loads = [(p, member, min(p.utilisation, targets[member])) for p, member in raised if p.utilisation > default]
+
+    unsupported = {}
+    for placement, member, utilization in loads:
+        supported = _max_utilization(_error_of(member, placement, plan, observations), request, observations)
+        if utilization > supported:
+            unsupported[member] = supported
+
+    if unsupported or not loads or _meets_slo_with_more_work(plan, request, observations):
+        return unsupported
+
+    busiest = max(utilization for _, _, utilization in loads)
+    ceiling = round(busiest - STEP, 2)
+    return {member: ceiling for _, member, utilization in loads if utilization > ceiling}
+
+
+def _own_timings(observations: Observations) -> list[ObservedTiming]:
+    return [timing for timing in observations.timings if not timing.is_inherited]
+
+
+def _error_of(member: str, placement: Placement, plan: Plan, observations: Observations) -> float:
+    """Return the error of a model's time in a deployment's full batches; infinite if they have not been measured."""
+    for timing in _own_timings(observations):
+        is_same = (timing.member, timing.accelerator) == (member, plan.device(placement).accelerator)
+        if is_same and shows_throughput(timing, placement.batch_size):
+            return timing.error
+    return math.inf
+
+
+def _burst_factor(request: PlanRequest, observations: Observations) -> float:
+    return max(1.0, observations.burst_per_s / request.workload.rate_per_s)
+
+
+def _max_utilization(error: float, request: PlanRequest, observations: Observations) -> float:
+    work = (1 + TOLERANCE) ** 2 * (1 + error) * _burst_factor(request, observations)
+    return math.floor(100 / work) / 100
+
+
+def _meets_slo_with_more_work(plan: Plan, request: PlanRequest, observations: Observations) -> bool:
+    rate_per_s = (1 + TOLERANCE) * _burst_factor(request, observations) * plan.workload.rate_per_s
+    busier = plan.model_copy(update={"workload": plan.workload.model_copy(update={"rate_per_s": rate_per_s})})
+    return verify.judged(busier, request.profiles, request.sample, plan.workload.latency_s).kept

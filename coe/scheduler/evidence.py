@@ -44,6 +44,7 @@ class ServedTraffic:
         facts: What its routers know of the replicas, and the state of the shift alert.
         is_tightened: Whether `tighten` escalated answers that the cascade had accepted.
         replicas: The recorded replicas of the user's Ray Serve deployments, by their names among the plan's APIs.
+        burst_per_s: See `HourSums`.
     """
 
     plan: Plan
@@ -53,6 +54,7 @@ class ServedTraffic:
     facts: RouterFacts = field(default_factory=RouterFacts)
     is_tightened: bool = False
     replicas: Mapping[str, NodeTime] | None = None
+    burst_per_s: float | None = 0.0
 
     @property
     def load_per_s(self) -> float:

@@ -313,7 +313,7 @@ class FleetSearch:
         in_time = sizes[: 1 + len(kind.sizes_within(budget_s))]
 
         replica_per_s = min(
-            self._problem.target_utilisation * kind.full_per_s, max(size / kind.batch_s[size] for size in in_time)
+            self._problem.target_of(column.member) * kind.full_per_s, max(size / kind.batch_s[size] for size in in_time)
         )
         return replica_per_s * column.devices_per_node / kind.share
 

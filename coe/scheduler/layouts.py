@@ -68,7 +68,7 @@ class Layouts:
     def __init__(self, problem: PlacementProblem, budgets_s: Sequence[float], late_shares: Sequence[float]) -> None:
         self._problem = problem
         self._sizing = {
-            member: ModelSizing(problem, problem.demand_per_s[member], budgets_s[tier], late_shares[tier])
+            member: ModelSizing(problem, member, problem.demand_per_s[member], budgets_s[tier], late_shares[tier])
             for member, tier in problem.tier_of.items()
         }
         self._offers = {offer.node_type: offer for offer in problem.offers}

@@ -8,6 +8,7 @@ from __future__ import annotations
 import math
 from collections.abc import Sequence
 from dataclasses import replace
+from typing import Any
 
 import numpy as np
 
@@ -57,20 +58,42 @@ def with_month(peak_plan: Plan, request: PlanRequest, *, is_baseline_only: bool 
         is_autoscaled=scaling is not None,
         fixed=price_month(peak_plan, load, None),
         autoscaled=best.replay.cost(),
-        single_fixed=None if single_plan is None else price_month(single_plan, load, None),
-        single_autoscaled=None if single is None else single.replay.cost(),
         other_singles=other_singles,
         usd_range=_usd_range(best.plan, search),
         headroom=best.headroom,
-        single_headroom=None if single is None else single.headroom,
         scaling=Scaling(**dict(search.scaling)),  # not the subclass of coe.yaml, so that a stored plan is equal
         rent=rent_steps(best.plan, search.scaling),
-        single_rent=() if single is None else rent_steps(single.plan, single.replay.scaling or search.scaling),
         commitment=best.replay.commitment(),
         series=None if load.kind == "constant" else _series(best.replay, None if single is None else single.replay),
+        **_baseline_fields(single_plan, single, search),
     )
     plan = peak_plan if scaling is None else _with_explanations(best, peak_plan, search.priced)
     return plan.model_copy(update={"month": month})
+
+
+def with_baseline_month(month: Month, request: PlanRequest, load: LoadCurve, scaling: Scaling) -> Month:
+    """Return a month whose baseline is planned again, given the request for that model alone."""
+    search = _baseline_search(request, load, scaling)
+    fixed = cheapest_plan(request)
+    option = None if fixed is None else search.best_option(fixed)
+    return month.model_copy(update=_baseline_fields(fixed, option, search))
+
+
+def _baseline_search(request: PlanRequest, load: LoadCurve, scaling: Scaling) -> MonthSearch:
+    return MonthSearch(request, load, scaling.model_copy(update={"max_replicas": None}))
+
+
+def _baseline_fields(fixed: Plan | None, option: Option | None, search: MonthSearch) -> dict[str, Any]:
+    """Return the fields of a `Month` that describe its baseline."""
+    if fixed is None or option is None:
+        return {"single_fixed": None, "single_autoscaled": None}
+
+    return {
+        "single_fixed": price_month(fixed, search.load, None),
+        "single_autoscaled": option.replay.cost(),
+        "single_headroom": option.headroom,
+        "single_rent": rent_steps(option.plan, option.replay.scaling or search.scaling),
+    }
 
 
 def has_nodes_to_release(plan: Plan) -> bool:
@@ -130,7 +153,6 @@ def _price_single(
     request = search.request.for_single_models(baseline.member)
     if baseline.engine:
         request = request.as_run_today()
-    unlimited = search.scaling.model_copy(update={"max_replicas": None})
 
     tiers = single_model_cascade(baseline.member).tiers
     is_placed_alike = not search.request.pins and not baseline.engine
@@ -140,7 +162,7 @@ def _price_single(
 
     if is_placed_alike and best.plan.cascade.tiers == tiers and best.shortage == 1:
         return fixed, best
-    return fixed, MonthSearch(request, search.load, unlimited).best_option(fixed)
+    return fixed, _baseline_search(request, search.load, search.scaling).best_option(fixed)
 
 
 def _usd_range(plan: Plan, search: MonthSearch) -> tuple[float, float] | None:

@@ -5,6 +5,7 @@ A share rises at once. It falls only after the same cascade has served a whole d
 
 from __future__ import annotations
 
+import math
 from collections.abc import Iterator, Sequence
 from typing import NamedTuple
 
@@ -29,6 +30,7 @@ MAX_REACHES = 3
 PEAK_SHARE = 0.8
 """The fraction of the peak load from which an hour counts as a peak."""
 
+_BURST_STEP = 0.05
 _LASTING_S = 600.0
 """Shorter traffic competes for the peak as if it were spread over this time."""
 
@@ -77,11 +79,18 @@ def updated_reaches(
 
 
 def has_seen_whole_cycle(hours: Sequence[ServedTraffic], sample: PredictionTable) -> bool:
-    """Return whether a cascade of this sample has served enough of the last week for its shares to fall."""
-    groups = _by_cascade(latest(hours, WEEK_S), sample)
+    """Return whether a cascade of this sample has served enough of the last week to show its shares and bursts."""
+    groups = _by_cascade([hour for hour in latest(hours, WEEK_S) if hour.burst_per_s is not None], sample)
     return any(
         sum(hour.totals.client_requests for hour in own) >= MIN_QUERIES and not _awaited(own, hours) for own in groups
     )
+
+
+def largest_burst_per_s(hours: Sequence[ServedTraffic], planned_per_s: float) -> float:
+    """Return the load in the last week's largest burst, rounded up; 0 if it was within the planned peak."""
+    burst_per_s = max(hour.burst_per_s or 0.0 for hour in latest(hours, WEEK_S))
+    step_per_s = _BURST_STEP * planned_per_s
+    return step_per_s * math.ceil(burst_per_s / step_per_s) if burst_per_s > planned_per_s else 0.0
 
 
 def _by_cascade(hours: Sequence[ServedTraffic], sample: PredictionTable) -> list[list[ServedTraffic]]:

@@ -152,7 +152,7 @@ def _relaxations(best: PlacedCandidate, problem: PlacementProblem) -> Iterator[_
 
     yield from _quota_relaxations(best, problem)
 
-    if problem.target_utilisation < 0.8:
+    if problem.target_utilisation < 0.8 and not problem.member_targets:
         utilization = min(0.95, problem.target_utilisation + 0.1)
         description = f"a target utilization of {utilization:.0%} instead of {problem.target_utilisation:.0%}"
         yield _Relaxation("utilisation", description, replace(problem, target_utilisation=utilization))

@@ -6,18 +6,35 @@ A report reads no data and runs no model. It needs only `BaselineInputs`, which 
 from __future__ import annotations
 
 from dataclasses import replace
+from typing import Any
 
 import numpy as np
+from pydantic import Field
 
+from coe.report.money import single_fees_usd_per_hour
+from coe.report.pricing.timeline import is_stand_in
 from coe.report.sums.usage import Usage
-from coe.scheduler.automatic_target import AUTOMATIC_TARGET
 from coe.scheduler.baseline import cheapest_single_model, fleet_fields
 from coe.scheduler.corrections import corrected_profiles
 from coe.scheduler.evidence import ITEM_SIZE, MIN_TRAFFIC_S, ServedTraffic, served_version
+from coe.scheduler.month import with_baseline_month
 from coe.scheduler.request import SPLIT, PlanRequest, single_model_cascade
 from coe.scheduler.stored_timings import Estimates, time_fields
 from coe.scheduler.timing_evidence import updated_timings
-from coe.types import Baseline, Count, FrozenModel, Plan, Pool, Prices, Profiles, Workload
+from coe.types import (
+    Count,
+    Fraction,
+    FrozenModel,
+    NotNegative,
+    Plan,
+    Pool,
+    Positive,
+    Prices,
+    Profiles,
+    Scaling,
+    Workload,
+)
+from coe.types.loads import LoadCurve
 from coe.types.sizes import ItemSizes
 from coe.types.tables import PredictionTable
 
@@ -33,6 +50,10 @@ class BaselineInputs(FrozenModel):
         workload: The requirements as the user gave them.
         lengths: The length of each row of the sample; empty if they are about equal.
         tokens: The model's tokens for each row, if they are known.
+        measured_targets: The result of `target_utilization: auto`.
+        load_per_s: The planned load in each bin of time; empty if it is constant.
+        bin_s: The length of a bin.
+        scaling: The autoscaling settings that were given. Omitting one can differ from stating its default.
     """
 
     pool: Pool
@@ -42,6 +63,10 @@ class BaselineInputs(FrozenModel):
     workload: Workload
     lengths: tuple[Count, ...] = ()
     tokens: tuple[Count, ...] = ()
+    measured_targets: dict[str, Fraction] = Field(default_factory=dict)
+    load_per_s: tuple[NotNegative, ...] = ()
+    bin_s: Positive | None = None
+    scaling: dict[str, Any] = Field(default_factory=dict)
 
     @property
     def member(self) -> str:
@@ -50,8 +75,8 @@ class BaselineInputs(FrozenModel):
 
 
 def baseline_inputs(plan: Plan, request: PlanRequest) -> BaselineInputs | None:
-    """Return the inputs of a plan's baseline, or None unless that is a fixed fleet of rented nodes."""
-    if plan.baseline is None or not _is_solvable(plan) or any(offer.paid for offer in request.prices.offers):
+    """Return the inputs of a plan's baseline, or None if it needs no solver."""
+    if plan.baseline is None or not _is_solvable(plan):
         return None
 
     name = plan.baseline.member
@@ -68,7 +93,15 @@ def baseline_inputs(plan: Plan, request: PlanRequest) -> BaselineInputs | None:
         workload=request.workload,
         lengths=() if sizes is None else tuple(sizes.lengths.tolist()),
         tokens=tuple(sizes.tokens[name].tolist()) if sizes is not None and name in sizes.tokens else (),
+        measured_targets=dict(request.measured_targets),
+        load_per_s=() if request.load is None else tuple(request.load.rate_per_s.tolist()),
+        bin_s=None if request.load is None else request.load.bin_s,
+        scaling={} if request.scaling is None else _given_settings(request.scaling),
     )
+
+
+def _given_settings(scaling: Scaling) -> dict[str, Any]:
+    return {key: getattr(scaling, key) for key in sorted(scaling.model_fields_set - {"max_replicas"})}
 
 
 def baseline_key(plan: Plan) -> dict[str, str]:
@@ -80,19 +113,18 @@ def baseline_key(plan: Plan) -> dict[str, str]:
     is_served = name in plan.cascade.members
     return {
         "model": f"{name} {plan.baseline.engine} {served_version(plan, name) if is_served else ''}",
+        "month": "" if plan.month is None else f"{plan.month.load} {plan.month.scaling.fingerprint()}",
         **{key: plan.inputs.get(key, "") for key in ("prices", "promise", ITEM_SIZE)},
     }
 
 
 def _is_solvable(plan: Plan) -> bool:
-    """Return whether the baseline is a fixed fleet. An autoscaled one is replayed, and fees follow the answers."""
-    baseline = plan.baseline
-    is_rented = baseline is not None and not (baseline.fees_usd_per_hour or baseline.servers or plan.apis)
-    return is_rented and plan.month is None and not any(offer.paid for offer in plan.offers)
+    """Return whether the baseline has a fleet to size. The fees of a hosted model follow the answers."""
+    return plan.baseline is not None and not single_fees_usd_per_hour(plan)
 
 
-def solve_baseline(inputs: BaselineInputs, plan: Plan, usage: Usage, load_per_s: float) -> Baseline | None:
-    """Return a served plan's baseline for a load, at the speed in `usage`; None if no fleet meets the requirements."""
+def solve_baseline(inputs: BaselineInputs, plan: Plan, usage: Usage, load_per_s: float) -> Plan | None:
+    """Return a served plan with the baseline for a peak load, at the speed in `usage`; None if it has no fleet."""
     assert plan.baseline is not None
     name = inputs.member
 
@@ -105,7 +137,7 @@ def solve_baseline(inputs: BaselineInputs, plan: Plan, usage: Usage, load_per_s:
         inputs.prices,
         inputs.workload.model_copy(update=changes),
         cascades=(single_model_cascade(name),),
-        model_utilization=float(plan.inputs[AUTOMATIC_TARGET]) if AUTOMATIC_TARGET in plan.inputs else None,
+        measured_targets=inputs.measured_targets,
     )
 
     single = cheapest_single_model(request, [name])
@@ -113,7 +145,16 @@ def solve_baseline(inputs: BaselineInputs, plan: Plan, usage: Usage, load_per_s:
         return None
 
     single = replace(single, stats=single.stats.model_copy(update={"accuracy": plan.baseline.accuracy}))
-    return plan.baseline.model_copy(update={**fleet_fields(single), "note": ""})
+    baseline = plan.baseline.model_copy(update={**fleet_fields(single), "note": ""})
+    if plan.month is None or is_stand_in(plan):
+        return plan.model_copy(update={"baseline": baseline})
+
+    load = LoadCurve.constant(load_per_s)
+    if inputs.bin_s is not None:
+        load = LoadCurve(np.array(inputs.load_per_s), inputs.bin_s, kind=plan.month.load_kind)
+
+    month = with_baseline_month(plan.month, request, load, Scaling.model_validate(inputs.scaling))
+    return plan.model_copy(update={"baseline": baseline, "month": month})
 
 
 def _measured_profiles(inputs: BaselineInputs, plan: Plan, usage: Usage) -> Profiles:

@@ -70,12 +70,14 @@ class ModelSizing:
 
     Attributes:
         problem: The placement problem.
+        member: The model's name.
         rate_per_s: The model's load.
         budget_s: The latency that the other tiers can leave it.
         late_share: The share of its queries that may be late.
     """
 
     problem: PlacementProblem
+    member: str
     rate_per_s: float
     budget_s: float
     late_share: float
@@ -116,7 +118,7 @@ class ModelSizing:
 
     @cached_property
     def _needed_per_s(self) -> float:
-        return (1 - _ROUNDING) * self.rate_per_s / self.problem.target_utilisation
+        return (1 - _ROUNDING) * self.rate_per_s / self.problem.target_of(self.member)
 
     @cached_property
     def _burst_size(self) -> int:

@@ -1,7 +1,7 @@
 """The timings to plan with: at each batch size, the slowest speed that lasted.
 
-A slowdown counts while it goes on, for a day if it lasted half an hour, and for a month if it recurs or lasted about a
-day. So an incident passes, but a layout that slowed a model down does not come back when its successor runs it faster.
+A slowdown counts while it goes on, for two days if it shows in two hours, and for a month if it recurs or lasted about
+a day. So an incident passes, but a layout that slowed a model down does not return when its successor runs it faster.
 """
 
 from __future__ import annotations
@@ -29,14 +29,12 @@ from coe.types import FloatArray, Placement, Plan, Profile
 from coe.types.billing import DAY_S
 from coe.types.observations import BatchCurve, ObservedTiming
 
-WINDOWS_S = (MIN_TRAFFIC_S, DAY_S, HISTORY_S)
-"""A speed has lasted if it did so among the periods that ended in any of these times before the latest one.
-
-The first window has only the latest period.
-"""
+RECENT_S = 2 * DAY_S
+"""A speed may have lasted in this time, which has a daily peak twice, or in all of `HISTORY_S`."""
 LASTING_S = 1800.0
+"""The time for which it must have lasted in a short history."""
 LASTING_SHARES = (0.03, 0.25)
-"""The bounds on `LASTING_S`, as shares of a window's traffic."""
+"""The bounds on that time, as shares of the traffic."""
 
 
 class _Period(NamedTuple):
@@ -74,7 +72,7 @@ def updated_timings(
         own = [period for period in periods if period.former_estimate is None]
         if own or (can_inherit(profile) and (previous is None or previous.is_inherited)):
             unmeasured = assumed_slowdown(profile, estimates.profiles, known) if previous is None else 1.0
-            timings[key] = _updated(previous, own or periods, profile, unmeasured, estimates)
+            timings[key] = _updated(previous, own or periods, profile, unmeasured, estimates, hours[-1].end_s)
 
     return tuple(timings[key] for key in sorted(timings))
 
@@ -85,6 +83,7 @@ def _updated(
     profile: Profile,
     unmeasured: float,
     estimates: Estimates,
+    now_s: float,
 ) -> ObservedTiming:
     """Return one model's timing on one device. `unmeasured` is the slowdown that holds without any measurement."""
     sizes = batch_sizes_of(profile)
@@ -93,7 +92,7 @@ def _updated(
     # Times that were extrapolated from smaller batches are recomputed.
     known_up_to = 0 if previous is None else previous.batch_range[1]
     prior = np.where(sizes <= known_up_to, assumed, np.minimum(assumed, unmeasured))
-    ratios, deciding = _lasting_ratios(periods, profile, prior)
+    ratios, deciding = _lasting_ratios(periods, profile, prior, now_s)
 
     results = zip(deciding, ratios.tolist(), assumed.tolist(), strict=True)
     differs = any(speed.slowdowns[-1]._replace(factor=ratio).differs_from(before) for speed, ratio, before in results)
@@ -128,31 +127,40 @@ def _updated(
 # --- Weighing the periods ---
 
 
-def _lasting_ratios(periods: Sequence[_Period], profile: Profile, prior: FloatArray) -> tuple[FloatArray, list[Speed]]:
+def _lasting_ratios(
+    periods: Sequence[_Period], profile: Profile, prior: FloatArray, now_s: float
+) -> tuple[FloatArray, list[Speed]]:
     """Return the slowdown at each of `batch_sizes_of`, and the measurement that it comes from."""
     ratios = np.array([_ratios(period, profile, prior) for period in periods])  # (periods, sizes)
     durations_s = np.array([period.duration_s for period in periods])
     ends_s = np.array([period.end_s for period in periods])
+    lasting_s = max(LASTING_S, LASTING_SHARES[0] * min(RECENT_S, now_s - ends_s[0]))
 
     # Periods with smaller batches have no say on a size, or on a larger one, that others have measured for long enough.
     largest = np.array([period.speed.all_slowdowns[-1].batch_size for period in periods])
-    well_measured = largest[_highest_lasting(largest, durations_s)]
+    well_measured = largest[_highest_lasting(largest, durations_s, lasting_s)]
 
     chosen = []
     for column, size in enumerate(batch_sizes_of(profile)):
         informed = np.flatnonzero(SIMILAR_FACTOR * largest >= min(size, well_measured))
-        windows = (informed[ends_s[informed] > ends_s[informed].max() - window_s] for window_s in WINDOWS_S)
-        lasting = [rows[_highest_lasting(ratios[rows, column], durations_s[rows])] for rows in windows]
+        ages_s = ends_s[informed].max() - ends_s[informed]
+        windows = [informed[ages_s < RECENT_S], informed]
+
+        # A model that has left a device during an incident must be able to return.
+        if now_s - ends_s[informed].max() < DAY_S:
+            windows.insert(0, informed[ages_s < MIN_TRAFFIC_S])
+
+        lasting = [rows[_highest_lasting(ratios[rows, column], durations_s[rows], lasting_s)] for rows in windows]
         chosen.append(lasting[int(ratios[lasting, column].argmax())])
 
     return ratios[chosen, np.arange(len(chosen))], [periods[row].speed for row in chosen]
 
 
-def _highest_lasting(values: FloatArray, durations_s: FloatArray) -> int:
+def _highest_lasting(values: FloatArray, durations_s: FloatArray, lasting_s: float) -> int:
     """Return the index of the highest value that was reached or exceeded for long enough."""
     min_s, max_s = (share * durations_s.sum() for share in LASTING_SHARES)
     order = np.argsort(-values, kind="stable")
-    return int(order[np.searchsorted(np.cumsum(durations_s[order]), np.clip(LASTING_S, min_s, max_s))])
+    return int(order[np.searchsorted(np.cumsum(durations_s[order]), np.clip(lasting_s, min_s, max_s))])
 
 
 def _ratios(period: _Period, profile: Profile, prior: FloatArray) -> FloatArray:

@@ -109,14 +109,16 @@ class Observations(ExtendedModel):
         timings: At most one for each model and kind of device.
         reaches: Those of the cascades whose escalations differed from the data's, the latest last.
         observed_rows: The fingerprint of the project's data, once the service has shown a whole daily cycle with it.
+        burst_per_s: From then on, the load in the last week's largest burst, if that exceeded the planned peak.
     """
 
-    added: ClassVar[tuple[str, ...]] = ("observed_rows",)
+    added: ClassVar[tuple[str, ...]] = ("observed_rows", "burst_per_s")
     kind: Literal["observations"] = "observations"
     version: Literal[1, 2] = 2
     timings: tuple[ObservedTiming, ...] = ()
     reaches: tuple[ObservedReach, ...] = ()
     observed_rows: str = ""
+    burst_per_s: NotNegative = 0.0
 
     def __bool__(self) -> bool:
         return bool(self.timings or self.reaches or self.observed_rows)

@@ -36,7 +36,7 @@ def serve(tmp_path, monkeypatch):
     monkeypatch.setenv("RAY_TMPDIR", str(tmp_path))
     monkeypatch.delenv("RAY_ADDRESS", raising=False)
 
-    def serve_as_planned(project, plan, hours, load=1.0):
+    def serve_as_planned(project, plan, hours, load=1.0, **fields):
         reached = [round(3600 * load * plan.workload.rate_per_s * share) for share in plan.stats.reach]
         totals = Totals(2)
         totals.answered = [reached[0] - reached[1], reached[1]]
@@ -47,7 +47,7 @@ def serve(tmp_path, monkeypatch):
             calls.times.add(placement.batch_size, curve.busy_s[-1], calls=1000)
 
         remember(project.cache, plan)
-        history = [ServedTraffic(plan, totals, 3600.0 * hour) for hour in range(1, hours + 1)]
+        history = [ServedTraffic(plan, totals, 3600.0 * hour, **fields) for hour in range(1, hours + 1)]
         monkeypatch.setattr(observing, "served_hours", lambda _: history)
 
     return serve_as_planned
@@ -71,8 +71,11 @@ def test_the_automatic_target_follows_the_evidence(tmp_path, serve):
     automatic = project.check()
     month = monthly(automatic.plan)
     assert f"${month.usd:,.0f} a month instead of" in note_of(check, "automatic_target")
-    assert automatic.plan_change.reasons == ("the target utilization is 80% (planned: 60%)",)
+    assert re.fullmatch(r"the target utilization is 82% for large.* \(planned: 60%\)", *automatic.plan_change.reasons)
     assert month.single_usd < monthly(first).single_usd, "the baseline gets the same target"
+
+    serve(project, first, hours=24, burst_per_s=1.98 * first.workload.rate_per_s)
+    assert "bursts have reached 2.0 times the planned load" in note_of(project.check(), "awaiting_evidence")
 
     serve(project, first, hours=24, load=1.3)
     overloaded = project.check()
@@ -118,5 +121,5 @@ def test_a_quoted_trial_moves_the_plan_to_a_faster_type(tmp_path, serve, monkeyp
     assert "in a trial" in note_of(check, "measured_timings")
     assert not note_of(check, "promising_gpu")
 
-    with pytest.raises(InvalidInput, match="must be an on-demand instance type with GPUs"):
-        kind_of(project).plan(PlanOptions(measure="127.0.0.1:1", trial="c7i.large"), print)
+    with pytest.raises(InvalidInput, match="must be an on-demand instance type from"):
+        kind_of(project).plan(PlanOptions(measure="127.0.0.1:1", trial="p5.48xlarge"), print)

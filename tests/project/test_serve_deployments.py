@@ -20,6 +20,7 @@ from coe.profiling.deployments import batch_seconds, time_deployment
 from coe.project.classifiers.stages import replica_settings
 from coe.project.classifiers.stages.deployments import Deployments
 from coe.project.classifiers.stages.observations import store_observations
+from coe.project.classifiers.stages.stored_baseline import baseline_solver
 from coe.report.pricing.bill import price_usage
 from coe.report.sums.running_totals import RunningTotals
 from coe.report.sums.totals import NodeTime, Totals
@@ -266,6 +267,15 @@ def test_a_log_needs_no_call_and_is_compared_once_calls_are_approved(tmp_path, a
 def planned(tmp_path_factory):
     project = coe.open(write_project(tmp_path_factory.mktemp("front")))
     return project, project.plan()
+
+
+@pytest.mark.slow
+def test_a_report_solves_the_baselines_replicas_for_its_load(planned):
+    project, plan = planned
+    solved = baseline_solver(project.cache, plan)(RunningTotals(plan, 0.0).usage(60.0), 150.0)
+
+    assert solved.baseline.servers == 3  # 60/s each
+    assert solved.baseline.cost.usd_per_hour_allocation == pytest.approx(0.1785 + 3 * 0.8)
 
 
 @pytest.mark.slow

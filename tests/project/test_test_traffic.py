@@ -13,6 +13,7 @@ from benchmarks.classifiers.virtual_service import VirtualService, write_project
 from coe.ledger import LedgerReader
 from coe.ledger.input_sample import InputFormat, Reservoir, SampledInput
 from coe.project.classifiers.live.incumbent import Incumbent
+from coe.project.classifiers.live.observing import served_hours
 from coe.project.classifiers.live.replayed_rows import without_replayed_rows
 from coe.project.classifiers.serve.load_test import _requests
 from coe.project.load.ledger import read_ledger_series
@@ -65,6 +66,16 @@ def test_marked_queries_are_billed_but_neither_sampled_nor_monitored(project):
 
     assert (total.audits, shift.queries) == ({}, 0)
     assert not any(Reservoir.from_bytes(path.read_bytes(), "").rows for path in project.folder.rglob(".inputs-*"))
+
+
+def test_the_ledger_has_the_clients_largest_burst(project):
+    service = VirtualService(project)
+    service.send(scores(1500), 300, is_test=True)
+    service.send(scores(1000), 100)
+    service.send(scores(200), 10)
+    service.stop()
+
+    assert 60 < max(hour.burst_per_s for hour in served_hours(project)) <= 100
 
 
 @pytest.mark.parametrize("is_marked", [True, False])

@@ -7,10 +7,12 @@ from dataclasses import replace
 import numpy as np
 import pytest
 
-from benchmarks.planning.misestimated import Conditions, draw_project
+from benchmarks.planning.misestimated import QUERIES, Conditions, draw_project
 from benchmarks.planning.replanning import operate
+from benchmarks.planning.shared_results import shared_results
 from benchmarks.planning.small_projects import TABLE
 from coe.cascade.evaluate import route
+from coe.report.reach import measure_reach
 from coe.scheduler.corrections import corrected_profiles, reweighted, seconds_at
 from coe.scheduler.evidence import ServedTraffic, served_version
 from coe.scheduler.stored_timings import Estimates
@@ -105,6 +107,18 @@ def test_the_reweighted_sample_escalates_like_the_traffic(reach):
 
     assert reach_of(0.6, sample) == pytest.approx(reach, abs=1 / len(TABLE))
     assert (reach_of(0.7, sample) > reach_of(0.7, TABLE)) == (reach > reach_of(0.6, TABLE))
+
+
+def test_the_benchmarks_sums_give_the_measurements_of_a_ledger(planned):
+    project, plan = planned
+    conditions = Conditions(slowdown=1.3)
+    ledger = project.serve(plan, conditions, 0, QUERIES).totals
+    summed = project.totals(plan, conditions, 0, ledger.requests / plan.workload.rate_per_s)
+
+    expected = observe(planned, Observations(), [ServedTraffic(plan, ledger, 0.0)])
+    with shared_results():
+        assert observe(planned, Observations(), [ServedTraffic(plan, summed, 0.0)]) == expected
+    assert measure_reach(plan, summed).shares == pytest.approx(measure_reach(plan, ledger).shares)
 
 
 @pytest.mark.long

@@ -3,25 +3,31 @@
 from __future__ import annotations
 
 from dataclasses import replace
+from functools import partial
 
 import numpy as np
 import pytest
 
 from benchmarks.planning.small_projects import TABLE, SmallProject, scaled_profiles
 from coe import machines
+from coe.report.money import idle_usd_per_hour
+from coe.report.pricing.baseline import compare
 from coe.report.summarise import gather
 from coe.report.sums.totals import Totals
+from coe.scheduler.automatic_target import automatic_targets
 from coe.scheduler.baseline import cheapest_single_model
 from coe.scheduler.corrections import batch_curves, corrected_profiles, seconds_at
 from coe.scheduler.evidence import ServedTraffic, served_version
-from coe.scheduler.reach_evidence import current_reaches, updated_reaches
+from coe.scheduler.reach_evidence import current_reaches, has_seen_whole_cycle, largest_burst_per_s, updated_reaches
 from coe.scheduler.request import SPLIT
 from coe.scheduler.schedule import peak_plan, schedule
 from coe.scheduler.served_baseline import BaselineInputs, baseline_inputs, solve_baseline
 from coe.scheduler.stored_timings import Estimates, current_timings
 from coe.scheduler.timing_evidence import updated_timings
-from coe.types import BatchTiming, Cascade, Profiles, Tier
+from coe.scheduler.trials import promising_type, untried_type
+from coe.types import BatchTiming, Cascade, Prices, Profiles, Scaling, Tier
 from coe.types.batch_times import TimedBatch
+from coe.types.loads import LoadCurve
 from coe.types.observations import Observations
 from coe.types.records import BatchRun, NodeSpan
 from coe.types.shift import ShiftStatus
@@ -113,8 +119,13 @@ def test_quiet_minutes_with_batches_of_one(planned, launches, timed_at_start, ex
     [
         pytest.param("m" + "." * 6, False, id="a slow minute passes"),
         pytest.param("." * 30 + "m", True, id="a slowdown counts while it goes on"),
-        pytest.param("." * 100 + "SS" + "." * 12, True, id="two slow hours count for a day"),
-        pytest.param("." * 100 + "SS" + "." * 25, False, id="but no longer"),
+        pytest.param("." * 100 + "SS" + "." * 40, True, id="two slow hours count for two days"),
+        pytest.param("." * 100 + "SS" + "." * 49, False, id="but no longer"),
+        pytest.param("." * 100 + "S" + "." * 3, False, id="one slow hour is an incident"),
+        pytest.param("." * 200 + ("S" + "." * 23) * 2, True, id="unless it recurs on the next day"),
+        pytest.param("." * 10 + "S" + "." * 13, True, id="or it may be the peak of the only day"),
+        pytest.param("." * 100 + "S" + "-" * 25, False, id="a model returns to the device that it left in an incident"),
+        pytest.param("." * 100 + "SSS" + "-" * 100, True, id="but not to one that stayed slow"),
         pytest.param(("SS" + "." * 22) * 5 + "." * 48, True, id="a slow daily peak outlasts the weekend"),
     ],
 )
@@ -122,6 +133,7 @@ def test_a_slowdown_counts_by_how_long_it_lasted(planned, pattern, is_slow):
     plan, estimates = planned
     slow = timed_hour(plan, FULL, 2.5 * FULL_S)
     kinds = {".": timed_hour(plan, FULL, FULL_S), "S": slow, "m": replace(slow, duration_s=60)}
+    kinds["-"] = ServedTraffic(plan, Totals(2), 0.0)
 
     hours = in_turn([kinds[letter] for letter in pattern])
 
@@ -245,7 +257,119 @@ def test_stored_inputs_give_the_baseline_of_the_whole_request(planned):
     inputs = BaselineInputs.model_validate_json(baseline_inputs(plan, request).model_dump_json())
     idle = gather(plan, [NodeSpan("g4dn.xlarge", 1, 0.5, 0.0, 60.0)]).usage()
 
-    solved = solve_baseline(inputs, plan, idle, 600)
+    solved = solve_baseline(inputs, plan, idle, 600).baseline
 
     assert solved.cost == cheapest_single_model(request.at_load(600), [inputs.member]).cost
     assert solved.nodes < plan.baseline.nodes
+
+
+@pytest.mark.parametrize(
+    "scaling", [Scaling(), pytest.param(Scaling(min_replicas=3), marks=pytest.mark.long)], ids=["autoscaled", "floor"]
+)
+def test_a_report_plans_an_autoscaled_baseline_like_a_check(planned, scaling):
+    request = replace(request_of(planned), load=LoadCurve.daily(300, LOAD_PER_S), scaling=scaling, is_price_only=False)
+
+    plan, reported, checked = reported_and_checked(planned, request)
+
+    assert reported.month.single_rent == checked.month.single_rent != plan.month.single_rent
+    assert reported.month.single_autoscaled == checked.month.single_autoscaled
+
+
+def test_a_report_plans_a_baseline_on_paid_capacity_like_a_check(planned):
+    request = replace(request_of(planned), is_price_only=False)
+    gpus, cpus = (request.prices.offer(name) for name in ("g4dn.xlarge", "c7i.xlarge"))
+    prices = Prices(offers=(gpus, cpus.model_copy(update={"paid": True, "quota": 3, "market": "reserved"})))
+
+    plan, reported, checked = reported_and_checked(planned, replace(request, prices=prices))
+
+    usd_per_hour = checked.baseline.cost.usd_per_hour_allocation - idle_usd_per_hour(plan)
+    assert idle_usd_per_hour(plan) > 0, "no ledger has the paid nodes that the plan leaves unused"
+    assert reported.baseline.cost.usd_per_hour_allocation == pytest.approx(usd_per_hour)
+
+
+def request_of(planned):
+    plan, estimates = planned
+    prices = machines(["aws/g4dn.xlarge", "aws/c7i.xlarge"])
+    return SmallProject(plan.cascade, estimates.profiles, prices, plan.workload).request
+
+
+def reported_and_checked(planned, request):
+    """Serve a plan whose large model is twice as fast. Return it, its form in a report, and the next check's plan."""
+    plan = schedule(request)
+    plan = plan.model_copy(update={"batch_curves": batch_curves(plan, request.profiles, request.prices)})
+    inputs = BaselineInputs.model_validate_json(baseline_inputs(plan, request).model_dump_json())
+
+    curve = next(curve for curve in plan.batch_curves if curve.is_baseline)
+    hour = timed_hour(plan, curve.batch_sizes[-1], curve.busy_s[-1] / 2)
+    hour.totals.answered[0] = round(LOAD_PER_S * HOUR_S)
+    usage = replace(gather(plan, [NodeSpan("g4dn.xlarge", 1, 0.5, 0.0, HOUR_S)]).usage(), totals=hour.totals)
+
+    comparison = compare(plan, usage, 1.0, solver=partial(solve_baseline, inputs, plan))
+    assert "fleet is estimated" not in comparison.month.basis
+
+    profiles = corrected_profiles(request.profiles, updated_timings((), [hour], planned[1]))
+    return plan, comparison.plan, schedule(replace(request, profiles=profiles))
+
+
+# --- Headroom ---
+
+
+@pytest.mark.parametrize(
+    ("changes", "burst", "expected"),
+    [
+        pytest.param({"error": 0.0}, 0.9, {"large": 0.82}, id="only the measured model"),
+        pytest.param({"error": 0.1}, 0.9, {"large": 0.75}, id="its error"),
+        pytest.param({"error": 0.0}, 1.18, {"large": 0.68}, id="a burst"),
+        pytest.param({}, 1.5, {}, id="a burst that needs all the headroom"),
+        pytest.param({"batch_range": (1, 1)}, 0.9, {}, id="single items"),
+        pytest.param({"is_inherited": True}, 0.9, {}, id="a new version"),
+    ],
+)
+def test_a_models_target_follows_its_evidence(planned, changes, burst, expected):
+    plan, estimates = planned
+    hours = [timed_hour(plan, FULL, FULL_S, burst_per_s=burst * LOAD_PER_S)]
+    timings = tuple(timing.model_copy(update=changes) for timing in updated_timings((), hours, estimates))
+    observations = Observations(
+        timings=timings, observed_rows="rows", burst_per_s=largest_burst_per_s(hours, LOAD_PER_S)
+    )
+
+    assert automatic_targets(request_of(planned), observations) == expected
+
+
+def test_a_plan_holds_each_model_to_its_own_target(planned):
+    def utilization_of_large(targets):
+        return schedule(replace(request_of(planned), measured_targets=targets)).placements[-1].utilisation
+
+    assert utilization_of_large({"small": 0.82}) <= 0.6 < utilization_of_large({"large": 0.82}) <= 0.82
+
+
+@pytest.mark.parametrize(("burst_per_s", "is_seen"), [(0.0, True), (None, False)], ids=["recorded", "release 0.9.0"])
+def test_a_day_without_recorded_bursts_is_no_evidence_for_less_headroom(planned, burst_per_s, is_seen):
+    hours = in_turn([routed_hour(planned[0], 0.3, burst_per_s=burst_per_s)] * 24)
+
+    assert has_seen_whole_cycle(hours, SAMPLE) == is_seen
+
+
+# --- Trials ---
+
+
+def test_a_move_to_an_unmeasured_type_is_quoted(planned):
+    plan, estimates = planned
+    elsewhere = plan.model_copy(update={"placements": plan.placements[:1]})
+    measured = Observations(timings=updated_timings((), [timed_hour(plan, FULL, FULL_S)], estimates))
+
+    assert untried_type(plan, elsewhere, estimates.profiles) == "g4dn.xlarge"
+    assert untried_type(plan, plan, estimates.profiles) is None
+    assert untried_type(plan.model_copy(update={"observations": measured}), elsewhere, estimates.profiles) is None
+
+
+@pytest.mark.parametrize(("item_s", "quoted"), [(0.056, "c7i.2xlarge"), (0.2, None)])
+def test_a_cpu_type_that_could_replace_the_gpus_is_quoted(planned, item_s, quoted):
+    plan, estimates = planned
+    prices = machines(["aws/g4dn.xlarge", "aws/c7i.xlarge", "aws/c7i.2xlarge"])
+    on_cpus = profile("large", prices.offer("c7i.2xlarge").accelerator, {1: item_s})
+    profiles = Profiles(profiles=(*estimates.profiles.profiles, on_cpus))
+
+    found = promising_type(plan, replace(request_of(planned), prices=prices, profiles=profiles), profiles)
+
+    assert (found and found.node_type) == quoted

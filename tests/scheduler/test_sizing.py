@@ -25,7 +25,7 @@ def test_replicas_are_rated_at_a_batch_size_that_the_solver_allows(seconds):
     problem = build_candidate(project.cascade, project.request).problem
     columns = next(columns for series, columns in column_series(problem.columns).items() if series.share == 1)
     kind = ReplicaType(tuple(columns))
-    sizing = ModelSizing(problem, rate_per_s=400, budget_s=0.2, late_share=0.01)
+    sizing = ModelSizing(problem, "large", rate_per_s=400, budget_s=0.2, late_share=0.01)
 
     def allowed_sizes(replicas):
         sizes = range(1, max(seconds) + 1)

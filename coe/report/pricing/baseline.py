@@ -8,7 +8,7 @@ The baseline was never run. Its speed is the one that the service has measured f
 2. Otherwise it has its planned nodes.
 3. Below `FULL_LOAD` of the planned load, those would flatter the service. The baseline is then priced at the mean load.
 
-For another load or speed, the scheduler solves a fixed fleet again. A router has no solver, so the dashboard rounds
+For another load or speed, the scheduler plans the baseline again. A router has no solver, so the dashboard rounds
 down between the few loads at which the plan has the baseline's rent.
 
 Fees always follow the number of answers.
@@ -89,7 +89,7 @@ def compare(
         usage: What it used in the window.
         usd: The bill for that.
         speeds: The speeds of its deployments. The default is those in the window.
-        solver: Plans the baseline's fixed fleet for another load or speed. Without it, that is estimated.
+        solver: Plans the baseline's fleet for another load or speed. Without it, that is estimated.
     """
     hours = usage.window.hours
     rate_per_s = usage.rate_per_s
@@ -129,20 +129,25 @@ def _priced_baseline(
     """Return the plan with its baseline for this traffic: as planned, or else solved, or else estimated."""
     measured = with_measured_baseline(plan, speeds, load_per_s)
     is_lower = is_underused(plan, load_per_s)
-    is_higher = bool(measured.basis) and load_per_s > (1 + TOLERANCE) * plan.workload.rate_per_s
-    if plan.month is not None or not load_per_s or not (measured.basis or is_rounded_down(plan, load_per_s)):
+    is_higher = plan.month is None and bool(measured.basis) and load_per_s > (1 + TOLERANCE) * plan.workload.rate_per_s
+    if not load_per_s or not (measured.basis or is_rounded_down(plan, load_per_s)):
         return measured
 
     if solver is not None and usage.window.clusters == 1:
         full_per_s = load_per_s if is_higher else plan.workload.rate_per_s
-        at_full_load = solver(usage, full_per_s) if measured.basis else plan.baseline
-        at_load = solver(usage, load_per_s) if is_lower else at_full_load
+        at_full_load = _solved(solver, usage, full_per_s) if measured.basis else plan
+        at_load = _solved(solver, usage, load_per_s) if is_lower else at_full_load
         if at_full_load is not None and at_load is not None:
             return with_solved_fleets(measured, at_full_load, at_load, load_per_s)
 
     if measured.basis and (measured.is_repriced or is_higher or is_rounded_down(plan, load_per_s)):
         return measured._replace(basis=f"{measured.basis} Its fleet is estimated from the planned one.")
     return measured
+
+
+def _solved(solver: BaselineSolver, usage: Usage, load_per_s: float) -> Plan | None:
+    plan = solver(usage, load_per_s)
+    return None if plan is None else as_served(plan, usage)
 
 
 def _load_per_s(plan: Plan, usage: Usage) -> float:

@@ -25,8 +25,8 @@ _NOISE = 0.05
 
 Rent = Callable[[float], float]
 """Returns the baseline's hourly rent at a load."""
-BaselineSolver = Callable[[Usage, float], Baseline | None]
-"""Returns the baseline that `coe check` would find for the speeds in a window and for a load, or None if it cannot."""
+BaselineSolver = Callable[[Usage, float], Plan | None]
+"""Returns the served plan with the baseline of `coe check` for a window's speeds and a peak load, or None."""
 
 
 class MeasuredBaseline(NamedTuple):
@@ -87,21 +87,28 @@ def with_measured_baseline(plan: Plan, speeds: Sequence[Speed], load_per_s: floa
 
 
 def with_solved_fleets(
-    measured: MeasuredBaseline, at_full_load: Baseline, at_load: Baseline, load_per_s: float
+    measured: MeasuredBaseline, at_full_load: Plan, at_load: Plan, load_per_s: float
 ) -> MeasuredBaseline:
     """Replace the estimated fleets with those of a `BaselineSolver`: for the full load, and for the observed one."""
     plan = measured.plan
     assert plan.baseline is not None
+    assert at_full_load.baseline is not None
+    assert at_load.baseline is not None
 
-    baseline = at_full_load.model_copy(update={"measured_on": plan.baseline.measured_on})
+    node_type = at_load.baseline.node_type
+    baseline = at_full_load.baseline.model_copy(update={"measured_on": plan.baseline.measured_on})
     basis = measured.basis
-    if basis and at_load.node_type != plan.baseline.node_type:
+    if basis and node_type != plan.baseline.node_type:
         basis = (
-            f"{baseline.in_words} is priced on {at_load.node_type}, which is the cheapest for this load given what the "
+            f"{baseline.in_words} is priced on {node_type}, which is the cheapest for this load given what the "
             "service has measured; it was not run alone."
         )
 
-    usd_per_hour = at_load.cost.usd_per_hour_allocation
+    if plan.month is not None:
+        changes = {"baseline": baseline, "month": at_full_load.month}
+        return measured._replace(plan=plan.model_copy(update=changes), basis=basis)
+
+    usd_per_hour = at_load.baseline.cost.usd_per_hour_allocation
     solved = LoadPoint(
         rate_per_s=load_per_s, cascade_usd_per_hour=None, single_usd_per_hour=usd_per_hour, is_single_exact=True
     )

@@ -10,20 +10,24 @@ from coe.errors import Command
 from coe.project.classifiers.stages.plans import Plans
 from coe.project.classifiers.stages.stored_results import stored_advice
 from coe.project.classifiers.stages.trial import describe_rent
+from coe.project.on_cluster import last_served
 from coe.report.findings.replanning import MIN_SAVING
 from coe.report.money import dollars, monthly
-from coe.scheduler.automatic_target import obstacle
+from coe.report.pricing.timeline import is_stand_in
+from coe.scheduler.automatic_target import describe_targets, obstacle
 from coe.scheduler.request import PlanRequest
 from coe.scheduler.schedule import schedule
-from coe.scheduler.trials import FAST_END, PromisingType, promising_type
-from coe.types import Plan
+from coe.scheduler.trials import FAST_END, PromisingType, promising_type, untried_type
+from coe.types import Offer, Plan
 from coe.types.notes import Note
 
 
 def headroom_notes(plans: Plans, plan: Plan, request: PlanRequest) -> Iterator[Note]:
     """Say why `target_utilization: auto` keeps the default, or what it would save a project without a target."""
     promise = plans.project.file.promise
-    if promise is None or request.is_hypothetical or request.model_utilization is not None:
+    if promise is None or request.is_hypothetical or request.measured_targets:
+        return
+    if request.scaling is not None or plan.observations is None:  # there is nothing to wait for, or no service yet
         return
 
     if promise.target_utilization == "auto":
@@ -35,7 +39,7 @@ def headroom_notes(plans: Plans, plan: Plan, request: PlanRequest) -> Iterator[N
 
 
 def _automatic_target_tip(plans: Plans, plan: Plan, automatic: PlanRequest) -> Iterator[Note]:
-    if automatic.model_utilization is None:
+    if not automatic.measured_targets:
         return
 
     priced = replace(automatic.for_price_only(), progress=None)
@@ -45,18 +49,24 @@ def _automatic_target_tip(plans: Plans, plan: Plan, automatic: PlanRequest) -> I
     if usd < (1 - MIN_SAVING) * planned_usd:
         yield Note(
             "automatic_target",
-            f"The service's measurements allow a target utilization of {automatic.model_utilization:.0%}: "
+            f"The service's measurements allow a target utilization of {describe_targets(automatic.measured_targets)}: "
             f"{dollars(usd)} a month instead of {dollars(planned_usd)}. Write `target_utilization: auto` in `promise`.",
             saved_usd=planned_usd - usd,
         )
 
 
 def trial_notes(plans: Plans, plan: Plan, request: PlanRequest) -> Iterator[Note]:
-    """Quote the trial of a promising GPU type. Before any measurement, every type would look promising."""
+    """Quote the trial of a new or promising type. Before any measurement, every type would look promising."""
     if request.is_hypothetical or plan.observations is None or not plan.observations.timings:
         return
 
     estimates = plans.timings.uncorrected_profiles()
+    running = last_served(plans.project.cache)
+    if running is not None and not is_stand_in(running) and (name := untried_type(plan, running, estimates)):
+        risk = f"The new plan moves a model to {name}, where it has not been measured and may miss the SLO."
+        yield Note("promising_gpu", f"{risk} {_quote(plan.offer(name))}")
+        return
+
     search = partial(promising_type, plan, request, estimates)
     found = stored_advice(plans.project, "promising-type", PromisingType | None, request, search, plan, estimates)
     if found is None:
@@ -66,6 +76,10 @@ def trial_notes(plans: Plans, plan: Plan, request: PlanRequest) -> Iterator[Note
     yield Note(
         "promising_gpu",
         f"{offer.accelerator} has not been measured. At {FAST_END:g}x its estimated time, it could save "
-        f"{found.saving:.0%}. A trial rents {describe_rent(offer)}: "
-        f"{Command('plan', '--measure', 'ADDRESS', '--trial', offer.node_type)}",
+        f"{found.saving:.0%}. {_quote(offer)}",
     )
+
+
+def _quote(offer: Offer) -> str:
+    command = Command("plan", "--measure", "ADDRESS", "--trial", offer.node_type)
+    return f"A trial rents {describe_rent(offer)}: {command}"

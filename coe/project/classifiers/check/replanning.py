@@ -148,8 +148,10 @@ def _reach_reasons(served: Plan, plan: Plan) -> Iterator[str]:
 
 def _target_reasons(served: Plan, plan: Plan) -> Iterator[str]:
     if served.inputs.get(AUTOMATIC_TARGET) != plan.inputs.get(AUTOMATIC_TARGET):
-        target, planned = plan.workload.target_utilisation, served.workload.target_utilisation
-        yield f"the target utilization is {target:.0%} (planned: {planned:.0%})"
+        target, planned = (
+            p.inputs.get(AUTOMATIC_TARGET, f"{p.workload.target_utilisation:.0%}") for p in (plan, served)
+        )
+        yield f"the target utilization is {target} (planned: {planned})"
 
 
 def _load_reasons(served: Plan, plan: Plan) -> Iterator[str]:

@@ -27,7 +27,13 @@ from coe.report.sums.totals import NodeTime, Totals
 from coe.report.sums.window import cut_span
 from coe.scheduler.deployment_evidence import with_deployment_timings
 from coe.scheduler.evidence import HISTORY_S, MIN_TRAFFIC_S, ServedTraffic, latest, pooled
-from coe.scheduler.reach_evidence import WEEK_S, current_reaches, has_seen_whole_cycle, updated_reaches
+from coe.scheduler.reach_evidence import (
+    WEEK_S,
+    current_reaches,
+    has_seen_whole_cycle,
+    largest_burst_per_s,
+    updated_reaches,
+)
 from coe.scheduler.stored_timings import current_timings
 from coe.scheduler.timing_evidence import updated_timings
 from coe.storage import files
@@ -95,6 +101,7 @@ def _updated(stages: Stages, hours: Sequence[ServedTraffic]) -> tuple[Observatio
         timings=current_timings(timings, estimates),
         reaches=current_reaches(reaches, sample, rows),
         observed_rows=rows if has_cycle else "",
+        burst_per_s=largest_burst_per_s(hours, stages.requirements.load.peak_per_s) if has_cycle else 0.0,
     )
     return observations, waiting
 
@@ -174,13 +181,16 @@ def served_hours(project: ProjectFolder) -> list[ServedTraffic]:
 def _hours_of(plan: Plan, sums: LedgerSums) -> Iterator[ServedTraffic]:
     """Yield the hours in which a plan had queries, and then those in which it waited for some."""
     busy = [hour for hour in sums.hours if hour.requests]
+    has_bursts = any(hour.burst_per_s is not None for hour in sums.hours)
     for hour in busy:
         totals = Totals(len(plan.cascade.tiers))
         totals.add_hour(hour)
 
         is_tightened = bool(hour.auditing and (hour.auditing.withheld_percent or hour.auditing.strictness))
         replicas = _replica_time(plan, sums.spans, hour)
-        yield ServedTraffic(plan, totals, hour.last_s, hour.last_s - hour.first_s, sums.facts, is_tightened, replicas)
+        duration_s = hour.last_s - hour.first_s
+        burst_per_s = (hour.burst_per_s or 0.0) if has_bursts else None
+        yield ServedTraffic(plan, totals, hour.last_s, duration_s, sums.facts, is_tightened, replicas, burst_per_s)
 
     busy_starts_s = {hour.start_s for hour in busy}
     for start_s, end_s in union((span.start_s, span.end_s) for span in sums.spans):

@@ -36,7 +36,7 @@ from coe.project.offers import account_of, is_cluster
 from coe.project.quantities import in_numbers
 from coe.report.money import EXPLICIT_CASCADE, dollars, monthly
 from coe.scheduler.api import validate_certificates, validate_members
-from coe.scheduler.automatic_target import AUTOMATIC_TARGET, automatic_target, obstacle
+from coe.scheduler.automatic_target import AUTOMATIC_TARGET, Targets, automatic_targets, describe_targets, obstacle
 from coe.scheduler.corrections import batch_curves, reweighted
 from coe.scheduler.effort import ADVICE_PROGRAMS, Effort, WorkBudget
 from coe.scheduler.evidence import ITEM_SIZE, REVISION
@@ -160,9 +160,9 @@ class Plans:
         if obstacle(request, observations):
             return request
 
-        choose = partial(automatic_target, request, observations)
-        target = stored_advice(self.project, "automatic-target", float | None, request, choose, observations)
-        return replace(request, model_utilization=target)
+        choose = partial(automatic_targets, request, observations)
+        targets = stored_advice(self.project, "automatic-target", Targets, request, choose, observations)
+        return replace(request, measured_targets=targets)
 
     def observed_rows(self) -> str:
         """Return `Observations.observed_rows`, unless the data has changed since."""
@@ -180,10 +180,14 @@ class Plans:
 
     def _observations(self) -> Observations | None:
         """Return the measurements that plans use, or None if there are none."""
-        timings = self.timings.applied_timings()
-        return (
-            Observations(timings=timings, reaches=self.observed_reaches(), observed_rows=self.observed_rows()) or None
+        stored = stored_observations(self.project.cache) or Observations()
+        observations = Observations(
+            timings=self.timings.applied_timings(),
+            reaches=self.observed_reaches(),
+            observed_rows=self.observed_rows(),
+            burst_per_s=stored.burst_per_s,
         )
+        return observations or None
 
     def plan_for(self, request: PlanRequest) -> Plan:
         """Return the cheapest plan for a request, whose cascades may be uncertified.
@@ -293,8 +297,8 @@ class Plans:
             inputs[EXPLICIT_CASCADE] = digest(self.project.file.cascade)
         if (baseline_profiles := self.timings.baseline_profiles()) is not None:
             inputs["timings of the baseline"] = baseline_profiles.fingerprint()
-        if request.model_utilization is not None:
-            inputs[AUTOMATIC_TARGET] = f"{request.model_utilization:g}"
+        if request.measured_targets:
+            inputs[AUTOMATIC_TARGET] = describe_targets(request.measured_targets)
         if request.pins:
             inputs["placement"] = digest(self.project.file.placement)
         if (observations := self._observations()) is not None:

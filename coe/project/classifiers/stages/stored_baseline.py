@@ -15,7 +15,7 @@ from coe.report.sums.usage import Usage
 from coe.scheduler.request import PlanRequest
 from coe.scheduler.served_baseline import BaselineInputs, baseline_inputs, baseline_key, solve_baseline
 from coe.storage import files
-from coe.types import Baseline, Plan
+from coe.types import Plan
 
 BASELINE_FILE = f"{RESULTS}/baseline.json"
 
@@ -32,7 +32,7 @@ def baseline_solver(cache: ProjectCache, served: Plan) -> BaselineSolver:
     return partial(_solve, cache, served)
 
 
-def _solve(cache: ProjectCache, served: Plan, usage: Usage, load_per_s: float) -> Baseline | None:
+def _solve(cache: ProjectCache, served: Plan, usage: Usage, load_per_s: float) -> Plan | None:
     with suppress(CoeError, ValidationError):  # The report then says that its baseline is an estimate.
         if cache.recorded_inputs(BASELINE_FILE).get("baseline") == digest(baseline_key(served)):
             inputs = BaselineInputs.model_validate_json(files.read_text(cache.path(BASELINE_FILE)))

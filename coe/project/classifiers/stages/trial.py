@@ -23,13 +23,13 @@ def describe_rent(offer: Offer) -> str:
 
 def trial_offer(prices: Prices, name: str) -> Offer:
     """Return the instance type that `--trial` names, or raise `InvalidInput`."""
-    rentable = [offer for offer in prices.offers if offer.accelerators_per_node and offer.market == "on_demand"]
+    rentable = [offer for offer in prices.offers if offer.market == "on_demand"]
     for offer in rentable:
         if name in (offer.node_type, name_of(offer)):
             return offer
 
     remedy = f"name one such as {rentable[0].node_type}" if rentable else "add one to `machines`"
-    raise InvalidInput(Problem("--trial", "must be an on-demand instance type with GPUs from `machines`", name, remedy))
+    raise InvalidInput(Problem("--trial", "must be an on-demand instance type from `machines`", name, remedy))
 
 
 def run_trial(plans: Plans, address: str, offer: Offer, notify: Notify) -> None:
@@ -58,6 +58,4 @@ def run_trial(plans: Plans, address: str, offer: Offer, notify: Notify) -> None:
     known = stored_observations(cache) or (served and served.observations) or Observations()
     if measured:
         timings = with_trial(known.timings, measured, estimates)
-        store_observations(
-            cache, Observations(timings=timings, reaches=known.reaches, observed_rows=known.observed_rows)
-        )
+        store_observations(cache, known.model_copy(update={"timings": timings, "version": Observations().version}))
