@@ -94,6 +94,7 @@ nav:
           - edge.md
       - Operations:
           - deploy.md
+          - ray-versions.md
           - updates.md
           - monitoring.md
           - cost-reports.md

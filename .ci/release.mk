@@ -2,7 +2,7 @@
 
 .PHONY: constraints prices test-release release
 
-# Ray stays at the oldest version that pyproject.toml allows, because `make test-newest` covers the newest. torch is a very large
+# Ray stays at the oldest version that has every capability, because `make test-rays` covers the others. torch is a very large
 # download, so it is upgraded manually.
 KEPT := ray==2.60.0 torch==2.13.0
 

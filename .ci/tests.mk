@@ -1,6 +1,6 @@
 # The tests beyond `make test`, and their environments. CONTRIBUTING.md explains the tiers.
 
-.PHONY: test-fast test-slow test-deferred test-long test-smoke test-all test-journeys test-upgrade test-faults test-life test-gpu test-kubernetes test-focus test-timm test-newest newest coverage
+.PHONY: test-fast test-slow test-deferred test-long test-smoke test-all test-journeys test-upgrade test-faults test-life test-gpu test-kubernetes test-focus test-timm test-rays test-newest newest coverage
 
 # The name of `make test` up to 0.3.0.
 test-fast: test
@@ -83,29 +83,40 @@ coverage: setup .venv/coverage
 test-timm: setup .venv/timm
 	PYTHONPATH=.venv/timm $(BIN)/pytest tests/members/timm_models.py
 
+# The main job on each supported minor version of Ray, and on the newest without private APIs. QUICK=1 runs only one
+# journey, on the oldest and the newest. `make test-ray-2.58.2` tests one version.
+RAYS := 2.55.1 2.56.1 2.57.1 2.58.2 2.59.0 2.60.0 2.61.0
+OLDEST_RAY := $(firstword $(RAYS))
+NEWEST_RAY := $(lastword $(RAYS))
+ON_RAY = PYTHONPATH="$(CURDIR)/.venv/ray-$*" EXPECTED_RAY=$* $(BIN)/pytest $(TIMES) $(if $(QUICK),-m 'not long') tests/serving/on_any_ray.py
+
+test-rays: $(addprefix test-ray-,$(if $(QUICK),$(OLDEST_RAY) $(NEWEST_RAY),$(RAYS))) $(if $(QUICK),,test-public-$(NEWEST_RAY))
+
+test-ray-%: setup .venv/ray-%/installed
+	$(ON_RAY) $(if $(filter $(NEWEST_RAY),$*),tests/utils/test_private_api.py)
+
+test-public-%: setup .venv/ray-%/installed
+	COE_PRIVATE_APIS=0 $(ON_RAY)
+
+# A folder that shadows the Ray of `.venv`. Ray Serve 2.55 fails with protobuf 7.
+.PRECIOUS: .venv/ray-%/installed
+.venv/ray-%/installed: | setup
+	@$(INSTALL) --python $(BIN)/python --no-deps --target $(@D) ray==$* $(if $(filter 2.55.%,$*),protobuf==6.33.6)
+	@touch $@
+
 # The Ray tests, with the newest versions that pyproject.toml allows; `make newest` updates the pins. This environment has no torch.
 LEFT_OUT = %/test_digits_example.py $(if $(LONG),,%/test_autoscaler.py)
 RAY_TESTS = $(filter-out $(LEFT_OUT),$(shell grep -rlE '^ *(from|import) ray\b|mark\.serving|fleet_cluster|ray_session' tests --include='test_*.py'))
 
-# UNCAPPED=1 ignores the caps on Ray and uvicorn, to try a new release before allowing it.
-OVERRIDES = $(if $(UNCAPPED),--overrides .venv/uncapped.txt)
-
-.venv/uncapped.txt: .ci/tests.mk | setup
-	@printf '%s\n' 'ray[serve]' 'uvicorn[standard]' > $@
-
-# QUICK=1 runs only the checks of the private APIs and one served journey.
-QUICK_RAY_TESTS = tests/utils/test_private_api.py tests/serving/test_served_journeys.py
-
 test-newest: .venv-newest/test
-	.venv-newest/bin/pytest $(TIMES) -m 'not network and not smoke$(if $(LONG),, and not long)' \
-	$(if $(QUICK),$(QUICK_RAY_TESTS),-n $(JOBS) $(sort $(RAY_TESTS)))
+	.venv-newest/bin/pytest $(TIMES) -m 'not network and not smoke$(if $(LONG),, and not long)' -n $(JOBS) $(sort $(RAY_TESTS))
 
-.venv-newest/test: pyproject.toml .ci/newest.txt | setup .venv/uncapped.txt
+.venv-newest/test: pyproject.toml .ci/newest.txt | setup
 	@test -x .venv-newest/bin/python || $(PYTHON) -m venv .venv-newest
-	@$(INSTALL) --python .venv-newest/bin/python -c .ci/newest.txt $(OVERRIDES) -e '.[test]'
+	@$(INSTALL) --python .venv-newest/bin/python -c .ci/newest.txt -e '.[test]'
 	@touch $@
 
-newest: setup .venv/uncapped.txt
+newest: setup
 	@{ echo '# The newest versions that pyproject.toml allows, for `make test-newest`; `make newest` renews them.'; \
-	$(BIN)/uv pip compile pyproject.toml --extra test --universal --python-version 3.11 --upgrade $(OVERRIDES) --no-annotate --no-header --quiet; } > newest.new
+	$(BIN)/uv pip compile pyproject.toml --extra test --universal --python-version 3.11 --upgrade --no-annotate --no-header --quiet; } > newest.new
 	@mv newest.new .ci/newest.txt

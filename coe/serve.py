@@ -36,7 +36,7 @@ from coe.deploy.image import PROJECT, PROJECT_URI
 from coe.deploy.local_cluster import default_address
 from coe.deploy.node_copies import is_same_on_all_nodes
 from coe.deploy.node_groups import FOLDER, TOKENS, TOKENS_THERE
-from coe.deploy.package import MAX_BYTES, upload_readable
+from coe.deploy.package import MAX_BYTES, USE_BUCKET, is_too_large, upload_readable
 from coe.deploy.package_reuse import package_digests
 from coe.deploy.run_command import ForegroundApplication, RunCommand, current_command, mount_for_command
 from coe.deploy.served_plans import find_ready_plan
@@ -47,6 +47,7 @@ from coe.project.on_cluster import last_served
 from coe.project.other_applications import serves_project
 from coe.project.running import without_http
 from coe.serving.app import CascadeArgs
+from coe.utils import capabilities
 
 if TYPE_CHECKING:
     from coe.project.classifiers.serve.deployment import Deployment
@@ -179,6 +180,7 @@ def _join_proxy(blueprint: Blueprint) -> None:
 
 def _build_plan(args: PlannedArgs) -> Blueprint:
     """Match a saved plan to the cluster's nodes, and upload its models."""
+    capabilities.warn_of_public_apis(_notify)
     matching = places_for(args)
     check_nodes(matching, _notify, waits=_waits_for_nodes(args))
 
@@ -300,9 +302,10 @@ def _upload_models(args: PlannedArgs, written_folder: Path) -> PlannedArgs:
     folder = _find_folder([str(written_folder), FOLDER, written_folder.name, "."], PROJECT, "args.folder")
     models = folder / PROJECT
 
-    if folder == Path(FOLDER) and is_same_on_all_nodes(models):
+    if folder == Path(FOLDER) and capabilities.NODE_FOLDERS.is_available and is_same_on_all_nodes(models):
         uri = PROJECT_URI
-    elif sum(path.stat().st_size for path in models.rglob("*")) > MAX_BYTES:
+    elif is_too_large(models):
+        capabilities.NODE_FOLDERS.require(str(models), f"over {MAX_BYTES // 2**20} MiB", USE_BUCKET)
         rule = f"must be at most {MAX_BYTES // 2**20} MiB to be uploaded through Ray"
         remedy = f"copy {folder} to {FOLDER} on every node, or use a bucket: `service: {{code: s3://bucket/coe}}`"
         raise InvalidInput(Problem(str(models), rule, remedy=remedy))

@@ -20,7 +20,7 @@ jobs:
     strategy:
       fail-fast: false
       matrix:
-        target: [test-long, test-newest LONG=1]
+        target: [test-long, test-rays, test-newest LONG=1]
     steps:
       - uses: actions/checkout@v4
         with:

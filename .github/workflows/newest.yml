@@ -1,6 +1,6 @@
 name: Newest Ray
 
-# CI makes only a short run on the newest dependencies. The whole run follows changes to the pins or to code that imports Ray.
+# CI makes only a short run on the newest Ray. The whole run follows changes to the pins or to code that imports Ray.
 on:
   push:
     branches: [main]
@@ -13,6 +13,7 @@ on:
       - coe/serve.py
       - coe/servers/*.py
       - coe/serving/**
+      - coe/utils/capabilities.py
       - coe/utils/private_*.py
   pull_request:
     paths:
@@ -24,6 +25,7 @@ on:
       - coe/serve.py
       - coe/servers/*.py
       - coe/serving/**
+      - coe/utils/capabilities.py
       - coe/utils/private_*.py
 
 permissions:

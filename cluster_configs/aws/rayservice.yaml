@@ -731,6 +731,14 @@ spec:
                     operator: NotIn
                     values:
                     - spot
+            podAffinity:
+              preferredDuringSchedulingIgnoredDuringExecution:
+              - weight: 100
+                podAffinityTerm:
+                  topologyKey: topology.kubernetes.io/zone
+                  labelSelector:
+                    matchLabels:
+                      coe.dev/service: digits
           tolerations:
           - key: nvidia.com/gpu
             operator: Exists
@@ -810,6 +818,14 @@ spec:
                     operator: NotIn
                     values:
                     - spot
+            podAffinity:
+              preferredDuringSchedulingIgnoredDuringExecution:
+              - weight: 100
+                podAffinityTerm:
+                  topologyKey: topology.kubernetes.io/zone
+                  labelSelector:
+                    matchLabels:
+                      coe.dev/service: digits
           tolerations:
           - key: nvidia.com/gpu
             operator: Exists

@@ -15,6 +15,7 @@ from dataclasses import dataclass, field
 from typing import Any
 
 from coe.utils import private_api
+from coe.utils.capabilities import uses_private_apis
 
 TIMEOUT_S = 10.0
 MAX_REASON_CHARS = 200
@@ -24,6 +25,7 @@ UNGRANTED_S = 30.0
 """The time after which a requested node counts as refused. Clouds grant or refuse nodes within seconds, but if they
 grant only some, Ray reports no failure and waits ten minutes for the others."""
 
+GROUP_LABEL = "ray.io/node-group"
 NO_AUTOSCALER = "the cluster cannot grow, because Ray's autoscaler (v2) is not running"
 
 
@@ -86,6 +88,12 @@ def selected_values(expression: str) -> list[str]:
 
 def read_autoscaler() -> AutoscalerState | None:
     """Return the state of the connected cluster's autoscaler, or None if it has none that can add nodes."""
+    if not uses_private_apis():
+        import ray
+
+        # Public APIs show only that the nodes belong to groups, not what the autoscaler is doing.
+        return AutoscalerState() if any(node["Labels"].get(GROUP_LABEL) for node in ray.nodes()) else None
+
     client = private_api.internal_kv_get_gcs_client()
     status = private_api.GetClusterStatusReply.FromString(client.get_cluster_status(timeout_s=TIMEOUT_S))
     return parse_cluster_status(status)

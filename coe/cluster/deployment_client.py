@@ -12,7 +12,7 @@ from typing import Any
 
 from ray import serve
 from ray.exceptions import RayActorError
-from ray.serve.exceptions import RayServeException, ReplicaUnavailableError
+from ray.serve.exceptions import RayServeException
 from ray.serve.handle import DeploymentHandle, DeploymentResponse
 from ray.serve.schema import ApplicationStatusOverview
 
@@ -148,7 +148,7 @@ class DeploymentClient:
 
     async def _call_with_retry(self, handle: DeploymentHandle, argument: Any) -> Any:
         """Make a call, and repeat it once if its replica dies. Serve then chooses another."""
-        with suppress(RayActorError, ReplicaUnavailableError):
+        with suppress(RayActorError, getattr(serve.exceptions, "ReplicaUnavailableError", RayActorError)):
             return await self._call_once(handle, argument)
         return await self._call_once(handle, argument)
 

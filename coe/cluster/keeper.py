@@ -8,6 +8,7 @@ from ray import serve
 from ray.serve import Application
 
 from coe.cluster.nodes import HEAD
+from coe.cluster.serve_options import with_surge
 from coe.cluster.versions import RELEASE_ENV, versioned
 from coe.utils.release import release_id
 
@@ -33,7 +34,5 @@ def keeper_of(uris: Iterable[str], *, on_head: bool = False, prefix: str = "") -
     options = {"num_cpus": 0, "runtime_env": {"py_modules": packages, "env_vars": {RELEASE_ENV: release_id()}}}
     if on_head:
         options["resources"] = {HEAD: 0.001}
-    deployment = serve.deployment(Keeper).options(
-        name=prefix + KEEPER, max_surge_percent=BESIDE, ray_actor_options=options
-    )
-    return {KEEPER: versioned(deployment).bind()}
+    deployment = serve.deployment(Keeper).options(name=prefix + KEEPER, ray_actor_options=options)
+    return {KEEPER: versioned(with_surge(deployment, BESIDE)).bind()}

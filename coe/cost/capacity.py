@@ -45,6 +45,10 @@ ROUTER_QUERY_S, ROUTER_CALL_S = 0.10e-3, 0.20e-3
 cores of an AMD EPYC; `python -m benchmarks.service.router_time` measures them."""
 PROXY_QUERY_S = 0.08e-3
 """Seconds of a core of Serve's proxy for a query; measured likewise."""
+PYTHON_PROXY_QUERY_S = 1.5e-3
+QUERY_S_BY_HTTP_PATH = {"asgi": 0.4e-3, "python_proxy": PYTHON_PROXY_QUERY_S}
+"""The replacements for `ROUTER_QUERY_S` on slower paths (assumed, not measured). The Python proxy has one core, and
+limits the router behind it to its own pace."""
 REPLICA_CALL_S = 0.15e-3
 """Seconds of a replica to receive a batch and send its reply; measured likewise."""
 RECEIVE_S_PER_MB = {"binary": 1.3e-3, "json": 3.0e-3, "base64": 7.0e-3}
@@ -76,13 +80,17 @@ class RouterTime:
     def for_workload(cls, workload: Workload, items_per_query: float) -> RouterTime:
         """Return the times for a workload's queries, each of which is sent to this many replicas on average."""
         payload = workload.payload
-        if payload is None or workload.router_s_per_query is not None:
+        if workload.router_s_per_query is not None:
             return cls.of(workload.router_s_per_query)
+
+        query_s = QUERY_S_BY_HTTP_PATH.get(workload.http_path, ROUTER_QUERY_S)
+        if payload is None:
+            return cls(query_s, ROUTER_CALL_S)
 
         receive_s = RECEIVE_S_PER_MB[payload.encoding] * payload.request_bytes / 1e6
         send_s = SEND_S_PER_MB * items_per_query * payload.item_bytes / 1e6
         tokenize_s = TOKENIZE_S_PER_CHAR * payload.tokenized_chars
-        return cls(ROUTER_QUERY_S + receive_s + send_s + tokenize_s, ROUTER_CALL_S)
+        return cls(query_s + receive_s + send_s + tokenize_s, ROUTER_CALL_S)
 
     @classmethod
     def for_plan(cls, plan: Plan) -> RouterTime:
@@ -113,7 +121,8 @@ def items_per_query(plan: Plan) -> float:
 def proxy_query_s(workload: Workload) -> float:
     """Return the proxy's CPU seconds for one of a workload's queries."""
     request_bytes = 0 if workload.payload is None else workload.payload.request_bytes
-    return PROXY_QUERY_S + PROXY_S_PER_MB * request_bytes / 1e6
+    query_s = PYTHON_PROXY_QUERY_S if workload.http_path == "python_proxy" else PROXY_QUERY_S
+    return query_s + PROXY_S_PER_MB * request_bytes / 1e6
 
 
 def _calls_per_s(asked: Sequence[tuple[float, int]], wait_s: float) -> float:

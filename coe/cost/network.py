@@ -12,10 +12,13 @@ from bisect import bisect_left
 from typing import NamedTuple
 
 from coe.cost.machines import bandwidth_gbit_per_s
-from coe.types import SURVIVING_UTILISATION, Offer, Profile, Workload
+from coe.cost.model import HOURS_PER_MONTH, SECONDS_PER_HOUR
+from coe.types import SURVIVING_UTILISATION, Offer, Plan, Profile, Workload
 from coe.types.workloads import Payload
 
 BYTES_PER_GBIT = 1e9 / 8
+ZONE_USD_PER_GB = {"aws": 0.02, "gcp": 0.01}
+"""The list price of traffic between two zones of a region. AWS bills $0.01 on each side, and Azure nothing."""
 _MAX_ROUTERS = 2**40
 
 
@@ -84,3 +87,30 @@ def within_bandwidth(profile: Profile, device: Offer, payload: Payload | None) -
         p99_s = max(timing.latency_p99_s, p50_s)
         timings.append(timing.model_copy(update={"latency_p50_s": p50_s, "latency_p99_s": p99_s}))
     return profile.model_copy(update={"timings": tuple(timings)})
+
+
+def zone_usd_per_hour(plan: Plan) -> float:
+    """Return the fee for the planned load's model calls if all that can leave their router's node left its zone."""
+    payload = plan.workload.payload
+    if payload is None:
+        return 0.0
+
+    router = plan.offer(plan.router.node_type)
+    has_one_node = sum(nodes.count for nodes in plan.nodes if nodes.node_type == router.node_type) == 1
+
+    items_per_query = 0.0
+    for placement in plan.placements:
+        is_beside_router = has_one_node and placement.node_type == router.node_type
+        if placement.api is None and not is_beside_router and plan.offer(placement.node_type).site == router.site:
+            items_per_query += plan.stats.calls.get(placement.member, 0.0) * placement.traffic
+
+    gb_per_hour = plan.workload.rate_per_s * SECONDS_PER_HOUR * items_per_query * payload.item_bytes / 1e9
+    return gb_per_hour * ZONE_USD_PER_GB.get((router.provider or "").lower(), 0.0)
+
+
+def zone_advice(plan: Plan) -> str:
+    """Return a sentence on the price of crossing zones, or an empty string if that is below a dollar a month."""
+    usd = HOURS_PER_MONTH * zone_usd_per_hour(plan)
+    if usd < 1:
+        return ""
+    return f"Models outside their router's zone would add up to ${usd:,.0f} a month at the planned load."

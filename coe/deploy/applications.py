@@ -8,7 +8,7 @@ deploys. Serve then also restarts only those replicas whose own version has chan
 from __future__ import annotations
 
 import logging
-from collections.abc import Iterable, Iterator, Mapping
+from collections.abc import Iterator, Mapping
 from contextlib import contextmanager
 from dataclasses import dataclass, replace
 from pathlib import Path
@@ -17,24 +17,22 @@ from typing import Any
 import ray
 from ray import serve
 from ray.exceptions import RayActorError, RayTaskError
+from ray.serve import Application, RunTarget
 from ray.serve.config import HTTPOptions, gRPCOptions
 from ray.serve.deployment import Deployment
 from ray.serve.schema import ApplicationStatus, ServeApplicationSchema, ServeDeploySchema
 
 from coe.cluster.deployment_names import planned_name
+from coe.cluster.serve_state import config_entries as config_entries
+from coe.cluster.serve_state import deployment_details
+from coe.cluster.serve_state import serve_details as serve_details
+from coe.cluster.serve_state import submit_config as submit_config
 from coe.cluster.versions import RELEASE_ENV as RELEASE_ENV
 from coe.deploy.proxy_health import recover_from_failed_start
-from coe.errors import Unavailable
 from coe.serving.scaling_policy import ROUTER
-from coe.utils.private_api import (
-    BuiltApplication,
-    build_app,
-    call_app_builder,
-    get_serve_client,
-    running_deployment,
-    serve_controller,
-    serve_start,
-)
+from coe.utils import private_api
+from coe.utils.capabilities import uses_private_apis
+from coe.utils.private_api import BuiltApplication, running_deployment, serve_controller
 
 GATEWAY = "gateway"
 """Name of the only deployment of a gateway."""
@@ -94,38 +92,6 @@ def _is_bound_router(name: str, config: Mapping[str, Any]) -> bool:
     return planned_name(name) == ROUTER and "is_bound" in (config.get("user_config") or {})
 
 
-def serve_details() -> dict[str, Any]:
-    """Return Ray Serve's status, or an empty dict if it is not running.
-
-    Raises:
-        Unavailable: If Ray Serve was started with `host=None`, with which it cannot report its status.
-    """
-    client = get_serve_client(raise_if_no_controller_running=False)
-    if client is None:
-        return {}
-
-    options = client.http_config
-    if options.host is None:
-        raise Unavailable(
-            "Ray Serve was started with `host=None`, with which it cannot list its applications (`serve status` fails "
-            'too). To run it without HTTP, start it with `proxy_location="Disabled"` instead'
-        )
-
-    # Ray Serve reports only the options that were set explicitly.
-    details: dict[str, Any] = client.get_serve_details()
-    details["http_options"] = options.model_dump(include={"host", "port", "request_timeout_s", "ssl_certfile"})
-    return details
-
-
-def statuses(name: str) -> list[str]:
-    """The status of an application and of each of its deployments. Far cheaper than `serve.status()`, which has every replica."""
-    client = get_serve_client(raise_if_no_controller_running=False)
-    if client is None:
-        return []
-    found = client.get_serve_status(name)
-    return [str(found.app_status.status), *(f"{each.name} {each.status}" for each in found.deployment_statuses)]
-
-
 def end_serve() -> None:
     """End Ray Serve on the connected cluster, with all its applications."""
     with quiet():
@@ -146,19 +112,6 @@ def end(name: str) -> bool:
             _write_file(without=each)
             serve.delete(each)
         return True
-
-
-def config_entries() -> dict[str, ServeApplicationSchema]:
-    """Return the applications of the config file that Ray Serve keeps, by name."""
-    entries: dict[str, ServeApplicationSchema] = ray.get(serve_controller().get_app_configs.remote())
-    return entries
-
-
-def submit_config(entries: Iterable[ServeApplicationSchema]) -> None:
-    """Replace the applications of the config file that Ray Serve keeps."""
-    client = get_serve_client()
-    capacity = client.get_serve_details().get("target_capacity")
-    client.deploy_apps(ServeDeploySchema(applications=list(entries), target_capacity=capacity))
 
 
 def _write_file(*, without: str, entry: ServeApplicationSchema | None = None) -> None:
@@ -192,7 +145,7 @@ def start_serve(config: Mapping[str, Any]) -> None:
     checked = ServeDeploySchema.model_validate(config)
     with quiet():
         try:
-            serve_start(
+            serve.start(
                 http_options=HTTPOptions(**checked.http_options.model_dump()),
                 grpc_options=gRPCOptions(**checked.grpc_options.model_dump()),
                 proxy_location=checked.proxy_location,
@@ -208,8 +161,8 @@ def built(config: Mapping[str, Any]) -> BuiltApplication:
     module, _, function = entry["import_path"].partition(":")
     builder = getattr(__import__(module, fromlist=[function]), function)
     environment = entry.get("runtime_env", {})
-    found = build_app(
-        call_app_builder(builder, entry["args"]),
+    found = private_api.build_app(
+        private_api.call_app_builder(builder, entry["args"]),
         name=entry["name"],
         route_prefix=entry["route_prefix"],
         logging_config=checked.logging_config,
@@ -228,28 +181,49 @@ def built(config: Mapping[str, Any]) -> BuiltApplication:
 
 def deployed(name: str) -> list[Deployment]:
     """The deployments of a running application, just as Serve has them: to send one of them again changes nothing. None where
-    there is no such application, or not all of it runs."""
+    there is no such application, not all of it runs, or private APIs are off."""
     application = serve.status().applications.get(name)
-    if application is None or application.status != ApplicationStatus.RUNNING:
+    if application is None or application.status != ApplicationStatus.RUNNING or not uses_private_apis():
         return []
     return submitted_deployments(name)
 
 
 def submitted_deployments(name: str) -> list[Deployment]:
-    """Return the deployments that Ray Serve last received for an application, whatever their status."""
+    """Return the deployments that Ray Serve last received for an application, whatever their status.
+
+    Without private APIs, they have only their names, `user_config` and actor options, and cannot be sent again.
+    """
+    if not uses_private_apis():
+        return [_described(entry["deployment_config"]) for entry in deployment_details(name).values()]
+
     infos = ray.get(serve_controller().list_deployments_internal.remote())
     return [running_deployment(key.name, info) for key, (info, _) in infos.items() if key.app_name == name]
 
 
-def submit(application: BuiltApplication) -> None:
+def _described(config: Mapping[str, Any]) -> Deployment:
+    options = {key: config[key] for key in ("name", "user_config", "ray_actor_options") if config.get(key)}
+    return serve.deployment(**options)(object)
+
+
+def mounted(
+    application: Application, name: str, route_prefix: str | None, runtime_env: dict[str, Any] | None = None
+) -> BuiltApplication | RunTarget:
+    """Return an application under a name, ready for `send`. Only a built one can be updated in steps."""
+    if not uses_private_apis():
+        return RunTarget(application, name=name, route_prefix=route_prefix)
+    return private_api.build_app(application, name=name, route_prefix=route_prefix, default_runtime_env=runtime_env)
+
+
+def submit(application: BuiltApplication | RunTarget) -> None:
     """Start deploying an application, without changing the config file that Ray Serve keeps."""
+    deploy = (
+        serve.run_many if isinstance(application, RunTarget) else private_api.get_serve_client().deploy_applications
+    )
     with quiet():
-        get_serve_client().deploy_applications(
-            [application], wait_for_ingress_deployment_creation=False, wait_for_applications_running=False
-        )
+        deploy([application], wait_for_ingress_deployment_creation=False, wait_for_applications_running=False)
 
 
-def send(application: BuiltApplication) -> None:
+def send(application: BuiltApplication | RunTarget) -> None:
     """Have Serve bring an application to this state, and return before it has."""
     submit(application)
     with quiet():

@@ -36,10 +36,11 @@ from coe.deploy.rolling_update import (
 from coe.deploy.served_plans import plan_of
 from coe.errors import Unavailable
 from coe.router.balancing import ROUTER
+from coe.utils import private_api
+from coe.utils.capabilities import private_api_remedy, uses_private_apis
 from coe.utils.private_api import (
     BuiltApplication,
     application_being_built,
-    build_app,
     call_around_serve_run,
     keep_versions,
     replica_counts,
@@ -68,6 +69,8 @@ _steps_by_plan: dict[str, DeploymentSteps] = {}
 
 def bound_application(blueprint: Blueprint, prefix: str, notify: Notify, steps: DeploymentSteps) -> Application:
     """Build a cascade for the user's application, such that deploying that again updates the cascade in steps."""
+    if not uses_private_apis():
+        return blueprint.application(is_bound=True, prefix=prefix)
     if (name := application_being_built()) is not None:
         return _prepare_config_update(blueprint, name, prefix, notify, steps)
 
@@ -79,6 +82,10 @@ def bound_application(blueprint: Blueprint, prefix: str, notify: Notify, steps: 
 def replace_cascade(cascade: BuiltApplication, prefix: str, command: str, notify: Notify) -> None:
     """Update a running application's cascade, and leave the user's deployments as they are."""
     name = cascade.name
+    if not uses_private_apis():
+        remedy = f"deploy the whole application, or {private_api_remedy('ray')}"
+        raise Unavailable(f"Ray Serve has no public API that replaces only the cascade inside {name}; {remedy}")
+
     _update_cascade(cascade, prefix, command, notify)
 
     kept = [key for key in deployment_statuses(name) if not _is_of_cascade(key, prefix)]
@@ -120,7 +127,9 @@ def _prepare_config_update(
     """Update the cascade in a config file's application, and return it in a form that restarts nothing again."""
     entry = applications.config_entries()[name]
     default_env = ray.get_runtime_context().runtime_env
-    after = build_app(blueprint.application(is_bound=True, prefix=prefix), name=name, default_runtime_env=default_env)
+    after = private_api.build_app(
+        blueprint.application(is_bound=True, prefix=prefix), name=name, default_runtime_env=default_env
+    )
 
     names = {deployment.name for deployment in after.deployments}
     entry = entry.model_copy(update={"deployments": [listed for listed in entry.deployments if listed.name in names]})

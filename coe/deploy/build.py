@@ -21,7 +21,8 @@ from ray.serve.schema import ServeDeploySchema
 
 import coe
 from coe.cluster.labels import NODE_TYPE_LABEL, SERVE_ENV, replica_options
-from coe.deploy.image import PROGRAM, PROJECT, PROJECT_URI
+from coe.deploy.image import PROGRAM, PROJECT, PROJECT_URI, for_installed_ray
+from coe.deploy.image import WRITTEN_IMPORT_PATH as WRITTEN_IMPORT_PATH
 from coe.deploy.manifests.cluster_files import NAMES, RAY_SERVICE, cluster_files, code_uri, comment, first_line
 from coe.deploy.manifests.kept_plan import written_service
 from coe.deploy.manifests.kuberay import check_ray_service
@@ -52,9 +53,9 @@ from coe.types import Access, Audits, BearerTokens, LedgerLimits, Offer, Plan, S
 from coe.types.clients import ClientSettings
 from coe.types.hardware import provenance
 from coe.types.servers import AnyPlan, ServerPlan
+from coe.utils import capabilities
 
 IMPORT_PATH = "coe.serving.app:build"
-WRITTEN_IMPORT_PATH = "coe.serve:planned"
 APPLICATION = "coe"
 
 
@@ -153,7 +154,7 @@ def serve_config(
         ],
     }
     _check_keys(config, ServeDeploySchema, "serve.yaml")
-    ServeDeploySchema.model_validate(config)
+    ServeDeploySchema.model_validate(for_installed_ray(config))
     for placement in plan.placements:
         replica_options(plan.offer(placement.node_type), placement.share)  # refuses labels that Ray would not take
     return config
@@ -183,7 +184,7 @@ def grpc_options(port: int, timeout_s: float) -> dict[str, Any]:
         "port": port,
         "grpc_servicer_functions": [SERVICER],
         "request_timeout_s": timeout_s,
-        "enable_reflection": False,
+        **({"enable_reflection": False} if capabilities.GRPC_REFLECTION.is_available else {}),
     }
 
 

@@ -28,7 +28,9 @@ from coe.deploy import applications, service
 from coe.deploy.blueprint import Blueprint
 from coe.deploy.rolling_update import is_serving, replaces_replicas, update_at_once, update_in_steps
 from coe.errors import InvalidInput, Problem
-from coe.utils.private_api import build_app, keep_versions, replica_counts, with_config_overrides
+from coe.utils import private_api
+from coe.utils.capabilities import uses_private_apis
+from coe.utils.private_api import keep_versions, replica_counts, with_config_overrides
 
 LATEST = "read-on-every-deploy"
 """The `version` of entries that have none in the user's file."""
@@ -92,7 +94,7 @@ def prepare_update(blueprint: Blueprint, entry: ServeApplicationSchema, log: Cal
         Unavailable: If a new replica does not start.
     """
     blueprint = blueprint.as_update_of(entry.name, entry.runtime_env)
-    return None if _restart_in_steps(blueprint, entry, log) else blueprint
+    return None if uses_private_apis() and _restart_in_steps(blueprint, entry, log) else blueprint
 
 
 def finish_build(blueprint: Blueprint | None) -> Application:
@@ -114,7 +116,7 @@ def _restart_in_steps(blueprint: Blueprint, entry: ServeApplicationSchema, log: 
     if not any(replicas.values()):
         return False
 
-    after = build_app(
+    after = private_api.build_app(
         blueprint.application(),
         name=entry.name,
         route_prefix=entry.route_prefix,

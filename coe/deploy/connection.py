@@ -20,17 +20,9 @@ from ray.exceptions import AuthenticationError
 from coe.deploy.local_cluster import AUTH_ENV, TOKEN_ENV, private_settings, token_of
 from coe.deploy.ray_start import without_dashboard
 from coe.errors import Unavailable
-from coe.utils.private_api import (
-    AuthenticationTokenLoader,
-    Config,
-    GcsClient,
-    GcsNodeInfo,
-    ensure_token_if_auth_enabled,
-    find_node_ids,
-    forget_serve_client,
-    rejects_connection,
-    stop_long_polls,
-)
+from coe.utils import private_api
+from coe.utils.capabilities import uses_private_apis
+from coe.utils.private_api import forget_serve_client, rejects_connection, stop_long_polls
 
 CONNECT_S = 60.0
 """Seconds that a cluster has to let a program of its machines in; a healthy one takes a second or two."""
@@ -42,6 +34,11 @@ PROBE_S = 4.0
 """Seconds that a cluster has to say whether it requires a token, before both ways are tried."""
 PREFIX = "RAY_AUTH_"
 """The beginning of Ray's settings for tokens."""
+_UPLOAD = """\
+import json, sys, ray
+ray.init(sys.argv[1], runtime_env=json.loads(sys.argv[2]), log_to_driver=False)
+print(ray.get_runtime_context().runtime_env["working_dir"])
+"""
 _PROBE = """\
 import json, sys
 from coe.deploy.connection import Unavailable, token_settings
@@ -85,8 +82,35 @@ def start_here() -> None:
     os.environ.update(private_settings())
 
     users = {name: value for name, value in os.environ.items() if name.startswith(PREFIX)}
-    with _showing(users or {AUTH_ENV: "token", f"{PREFIX}TOKEN": secrets.token_hex(32)}), without_dashboard():
+    settings = users or {AUTH_ENV: "token", f"{PREFIX}TOKEN": secrets.token_hex(32)}
+    with _showing(settings), without_dashboard():
         ray.init(address="local", include_dashboard=False)
+
+    if not uses_private_apis():
+        os.environ.update(settings)  # for `upload_as_driver`
+
+
+def upload_as_driver(folder: Path, excludes: list[str]) -> str:
+    """Upload a folder to the connected cluster as the `working_dir` of another driver, and return its URI.
+
+    That is the only public way. Ray keeps the package for ten minutes, and then for as long as something uses it.
+    """
+    address = ray.get_runtime_context().gcs_address
+    runtime_env = json.dumps({"working_dir": str(folder), "excludes": excludes})
+
+    # Inside a Ray job, the driver would inherit that job's own `working_dir`.
+    environment = {name: value for name, value in os.environ.items() if not name.startswith("RAY_JOB_")}
+    environment |= token_settings(address) | {"RAY_RUNTIME_ENV_IGNORE_GITIGNORE": "1"}
+
+    command = [sys.executable, "-P", "-c", _UPLOAD, address, runtime_env]
+    result = subprocess.run(command, env=environment, input="", capture_output=True, text=True, check=False)
+    uris = [line for line in result.stdout.splitlines() if line.startswith("gcs://")]
+    if not uris:
+        reason = result.stderr.strip().rpartition("\n")[2]
+        raise Unavailable(
+            f"cannot upload {folder} to Ray ({reason}); use a bucket: `service: {{code: s3://bucket/coe}}`"
+        )
+    return uris[0]
 
 
 def token_settings(address: str, within_s: float = ANSWER_S) -> dict[str, str]:
@@ -95,7 +119,7 @@ def token_settings(address: str, within_s: float = ANSWER_S) -> dict[str, str]:
     A cluster that we started has a token of its own. For others they are the user's, if there are any. Otherwise the cluster is
     asked: some want the token in ``~/.ray``, and from Ray 2.61 on those without tokens refuse whoever shows one. Raises
     `Unavailable` where no Ray cluster answers, where none of this lets us in, and where this machine is no part of the cluster.
-    Addresses of another form (``auto``) are left to Ray.
+    Addresses of another form (``auto``) are left to Ray, and so is the asking without private APIs.
     """
     users = {name: value for name, value in os.environ.items() if name.startswith(PREFIX)}
     host, _, port = address.rpartition(":")
@@ -105,17 +129,24 @@ def token_settings(address: str, within_s: float = ANSWER_S) -> dict[str, str]:
     if not host or not port.isdigit():
         return users
     _check_reachable(address, host.strip("[]"), int(port))
-    if ray.is_initialized():
-        return _probe_in_subprocess(address, within_s)
 
     token = token_of(address)
     known = {AUTH_ENV: "token", TOKEN_ENV: str(token)} if token else users
+    if not uses_private_apis():
+        return known
+    if ray.is_initialized():
+        return _probe_in_subprocess(address, within_s)
+
     for settings in [known] if known else _settings_to_try(address, min(within_s, PROBE_S)):
         with _showing(settings):
             try:
-                ensure_token_if_auth_enabled(create_token_if_missing=False)  # Ray would abort this process without one
+                private_api.ensure_token_if_auth_enabled(
+                    create_token_if_missing=False
+                )  # Ray would abort this process without one
                 nodes = _in_time(
-                    lambda: GcsClient(address=address).get_all_node_info(timeout=within_s), address, within_s
+                    lambda: private_api.GcsClient(address=address).get_all_node_info(timeout=within_s),
+                    address,
+                    within_s,
                 )
             except AuthenticationError as error:
                 refused = error
@@ -162,8 +193,10 @@ def _refused(address: str, error: AuthenticationError) -> Unavailable:
 
 def _check_part_of(nodes: Mapping[Any, Any], address: str) -> None:
     """Raise `Unavailable` where none of the cluster's nodes runs on this machine: Ray only lets in programs beside one."""
-    alive = {node.hex(): found for node, found in nodes.items() if found.state == GcsNodeInfo.GcsNodeState.ALIVE}
-    if alive and alive.keys().isdisjoint(find_node_ids()):
+    alive = {
+        node.hex(): found for node, found in nodes.items() if found.state == private_api.GcsNodeInfo.GcsNodeState.ALIVE
+    }
+    if alive and alive.keys().isdisjoint(private_api.find_node_ids()):
         others = ", ".join(sorted({found.node_manager_address for found in alive.values()})[:3])
         raise Unavailable(
             f"this machine is not part of the Ray cluster at {address}, which accepts drivers only on its own nodes: run coe on "
@@ -223,9 +256,10 @@ def _showing(settings: Mapping[str, str]) -> Iterator[None]:
     """
     before = {name: os.environ.pop(name) for name in [*os.environ] if name.startswith(PREFIX)}
     os.environ.update(settings)
-    Config.initialize("")  # Ray has read the environment when it was imported
-    AuthenticationTokenLoader.instance().reset_cache()
     try:
+        if uses_private_apis() or settings != before:
+            private_api.Config.initialize("")  # Ray has read the environment when it was imported
+            private_api.AuthenticationTokenLoader.instance().reset_cache()
         yield
     finally:
         for name in [name for name in os.environ if name.startswith(PREFIX)]:  # Ray may have added some

@@ -17,7 +17,6 @@ from pathlib import Path
 from typing import Any, Literal
 
 import ray
-from packaging.specifiers import SpecifierSet
 
 from coe.cluster.autoscaler import read_autoscaler
 from coe.cluster.labels import ACCELERATOR_LABEL, CPU_SHARE_ENV, NODE_TYPE_LABEL, SERVE_ENV
@@ -27,6 +26,7 @@ from coe.deploy.applications import applications
 from coe.deploy.connection import connected
 from coe.deploy.gpu_check import GpuReport, tried_gpus
 from coe.deploy.local_cluster import AUTH_ENV
+from coe.deploy.manifests.systemd import LINK_OUTAGE, SUPERVISE, remote_node_types
 from coe.deploy.pending_replicas import pending_deployments
 from coe.deploy.proxy_files import proxy_fallback
 from coe.deploy.service import Rollout, ask, head, json_object, rollout
@@ -36,7 +36,7 @@ from coe.storage import files
 from coe.types import FrozenModel, Plan
 from coe.types.base import significant
 from coe.types.load_limits import LoadLimit, load_limits
-from coe.utils.private_api import TESTED_VERSIONS
+from coe.utils import capabilities
 from coe.utils.release import release_id
 from coe.web.open_files import PROXY_DEFAULT, PROXY_ENV
 
@@ -46,6 +46,8 @@ EXTRAS = ("torch", "safetensors", "scikit-learn")
 
 WITHOUT = "Ray Serve is much slower, fails on large batches, or loses queries when a router fails"
 """The consequences of running a service without `SERVE_ENV`."""
+SUPERVISOR_ENV = ("INVOCATION_ID", "KUBERNETES_SERVICE_HOST", "SUPERVISOR_ENABLED")
+"""The variables that systemd, Kubernetes and supervisord give to their processes."""
 TASK_TIMEOUT_S = 30.0
 NEAR = 0.8
 """The share of a limit from which a load is a finding."""
@@ -79,6 +81,8 @@ class NodeReport(FrozenModel):
     """Settings for throughput that its environment lacks."""
     connections: int = PROXY_DEFAULT
     """The most connections of its proxy."""
+    is_supervised: bool = True
+    """Whether systemd, Kubernetes or supervisord has started Ray there, as far as is known."""
     tried: tuple[GpuReport, ...] = ()
     """Its GPUs, each after one operation; none where they are simulated."""
 
@@ -169,6 +173,7 @@ def examine(
                 found = [*_other_release(release), *_findings_of_service(url, now, logs)]
                 found += [*_findings_of_dashboard(view, logs, limit), *_pending_replicas(name, view)]
         found += _findings_there(nodes, versions, is_serving=url is not None)
+        found += _unsupervised_sites(plan_file, nodes)
     gpus = tried_gpus(len(listed_gpus())) if address is None else ()
     found += _gpu_findings("this machine", gpus)
     return DoctorReport(
@@ -191,6 +196,15 @@ def _limit_in_service(data: Mapping[str, Any] | None, nodes: tuple[NodeReport, .
             connections = [node.connections for node in nodes if node.node_type == plan.router.node_type]
             return load_limits(plan, min(connections, default=None))[0]
     return None
+
+
+def _unsupervised_sites(plan_file: Path | None, nodes: tuple[NodeReport, ...]) -> Iterator[Finding]:
+    """Yield a finding for the nodes behind a link on which nothing seems to restart Ray."""
+    with suppress(InvalidInput, OSError):
+        remote = () if plan_file is None else remote_node_types(files.read(plan_file, Plan))
+        if exposed := [node for node in nodes if node.node_type in remote and not node.is_supervised]:
+            text = f"{_which(exposed)} without a supervisor: {LINK_OUTAGE}"
+            yield Finding(level="hint", text=text, remedy=SUPERVISE)
 
 
 def _planned_limit(path: Path | None) -> str:
@@ -218,6 +232,7 @@ def _findings_here(versions: dict[str, str]) -> list[Finding]:
     missing = [package for package in EXTRAS if versions[package] == "missing"]
     return [
         *_untested_versions("this machine", versions),
+        *_missing_capabilities(versions["ray"]),
         *_left_token(versions["ray"]),
         *(
             Finding(level="hint", text=f"{package} is not installed", remedy=f"pip install {package}")
@@ -228,13 +243,20 @@ def _findings_here(versions: dict[str, str]) -> list[Finding]:
 
 def _untested_versions(where: str, versions: Mapping[str, str]) -> Iterator[Finding]:
     """Yield a finding for each package whose private APIs `coe` uses, if its version is outside the tested range."""
-    for package, tested in TESTED_VERSIONS.items():
+    for package in capabilities.TESTED_VERSIONS:
         version = versions.get(package, "missing")
-        if version == "missing" or SpecifierSet(tested).contains(version, prereleases=True):
+        if version == "missing" or capabilities.is_tested(package, version):
             continue
 
-        text = f"{package} {version} on {where} is untested, and coe relies on private APIs that may differ in it"
-        yield Finding(level="hint", text=text, remedy=f"upgrade coe, or run: pip install '{package}{tested}'")
+        loss = capabilities.PUBLIC_API_LOSSES[package]
+        text = f"{package} {version} on {where} is untested, so coe uses public APIs: {loss}"
+        yield Finding(level="hint", text=text, remedy=capabilities.private_api_remedy(package))
+
+
+def _missing_capabilities(ray_version: str) -> Iterator[Finding]:
+    for capability in capabilities.missing_capabilities():
+        text = f"on Ray {ray_version}, {capability.loss}"
+        yield Finding(level="hint", text=text, remedy=f"upgrade to Ray {capability.since} or later")
 
 
 def _left_token(ray_version: str) -> Iterator[Finding]:
@@ -243,7 +265,7 @@ def _left_token(ray_version: str) -> Iterator[Finding]:
     Before Ray 2.61, which always wants one, it turns tokens on for every cluster that is started here, and programs do not know.
     """
     path = Path(os.path.expanduser("~/.ray/auth_token"))
-    is_always_wanted = [int(part) for part in ray_version.split(".")[:2]] >= [2, 61]
+    is_always_wanted = capabilities.has_tokens_by_default(ray_version)
     if path.exists() and not is_always_wanted and AUTH_ENV not in os.environ:
         text = (
             f"{path} exists, possibly left by coe 0.2.0: local `ray start` clusters reject clients without this token"
@@ -347,7 +369,7 @@ def _task_on(node_id: str, function: Callable[..., object], *arguments: object) 
 
 def look_around() -> tuple[dict[str, str], dict[str, str]]:
     """The versions of packages, and the relevant environment variables."""
-    names = (CPU_SHARE_ENV, PROXY_ENV, *SERVE_ENV)
+    names = (CPU_SHARE_ENV, PROXY_ENV, *SERVE_ENV, *SUPERVISOR_ENV)
     environment = {name: os.environ[name] for name in names if name in os.environ}
     return _versions(), proxy_fallback() | environment  # a node without HAProxy must not be told to enable it
 
@@ -375,6 +397,7 @@ def _node(node: dict[str, Any], seen: tuple[dict[str, str], dict[str, str]] | No
         cpu_share=environment.get(CPU_SHARE_ENV),
         versions=versions,
         missing_settings=tuple(name for name in SERVE_ENV if name not in environment),
+        is_supervised=seen is None or any(name in environment for name in SUPERVISOR_ENV),
         connections=int(environment.get(PROXY_ENV, PROXY_DEFAULT)),
     )
 
@@ -413,7 +436,7 @@ def _findings_there(nodes: tuple[NodeReport, ...], here: dict[str, str], *, is_s
 
 def _untested_on_nodes(nodes: tuple[NodeReport, ...], here: Mapping[str, str]) -> Iterator[Finding]:
     """Yield a finding for each untested version on the nodes, except those already reported for this machine."""
-    for package in TESTED_VERSIONS:
+    for package in capabilities.TESTED_VERSIONS:
         versions = {node.versions[package] for node in nodes if package in node.versions}
         for version in sorted(versions - {here.get(package)}):
             affected = [node for node in nodes if node.versions.get(package) == version]

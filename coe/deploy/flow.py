@@ -11,9 +11,12 @@ from collections.abc import Callable, Collection, Mapping, Sequence
 from dataclasses import dataclass
 from typing import Any
 
+from ray.serve import RunTarget
+
 from coe.deploy import applications, service
 from coe.deploy.applications import Served
 from coe.deploy.rolling_update import roll_out
+from coe.utils.capabilities import uses_private_apis, warn_of_public_apis
 from coe.utils.private_api import BuiltApplication
 
 Log = Callable[[str], None]
@@ -99,12 +102,11 @@ def stop_conflicts(mount: Mount, log: Log) -> None:
 
 
 def deploy_and_wait(
-    application: BuiltApplication,
+    application: BuiltApplication | RunTarget | Mapping[str, Any],
     url: str,
     log: Log,
     *,
     command: str,
-    config: Mapping[str, Any] | None = None,
     loading_s: Mapping[str, float] | None = None,
     needs_room: bool = True,
     is_working: Callable[[], bool] = lambda: False,
@@ -112,11 +114,10 @@ def deploy_and_wait(
     """Deploy an application to the running Ray Serve, and return its models' start-up times once it answers.
 
     Args:
-        application: The new version.
+        application: The new version: the result of `applications.mounted`, or a Serve config.
         url: Its URL; empty without an HTTP proxy.
         log: Receives the progress, and notes on the expected downtime.
         command: The command to repeat after a failure.
-        config: A Serve config that builds the same application, if there is one.
         loading_s: Each model's previous start-up time.
         needs_room: Whether to reject a new application for which the nodes have no capacity.
         is_working: While it returns True, there is no time limit.
@@ -124,12 +125,14 @@ def deploy_and_wait(
     Raises:
         Unavailable: The application does not come up.
     """
+    warn_of_public_apis(log)
+    name = application["applications"][0]["name"] if isinstance(application, Mapping) else application.name
     start_times_s = dict(loading_s or {})
     from_head = service.head() != ""
 
     def wait(*, is_partial: bool = True) -> None:
         measured_s = service.wait_until_ready(
-            application.name,
+            name,
             url,
             is_partial=is_partial,
             from_head=from_head,
@@ -139,8 +142,13 @@ def deploy_and_wait(
         )
         start_times_s.update(measured_s)
 
-    if config is not None and _has_application_policy(application.name):
-        applications.send_file(config)
+    if isinstance(application, Mapping) and uses_private_apis() and not _has_application_policy(name):
+        application = applications.built(application)
+
+    if isinstance(application, Mapping):
+        applications.send_file(application)
+    elif isinstance(application, RunTarget):
+        applications.send(application)
     else:
         roll_out(application, wait, log, loading_s or {}, needs_room=needs_room)
 

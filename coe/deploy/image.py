@@ -11,6 +11,7 @@ from collections.abc import Collection, Iterable, Iterator, Mapping
 from dataclasses import dataclass
 from importlib import metadata
 from pathlib import Path
+from typing import Any
 
 from packaging.requirements import InvalidRequirement, Requirement
 from packaging.specifiers import SpecifierSet
@@ -25,6 +26,7 @@ from coe.deploy.package import IN_IMAGE, NOT_CONTENT
 from coe.deploy.wheel import WHEEL
 from coe.errors import InvalidInput, Problem
 from coe.types.servers import AnyPlan
+from coe.utils import capabilities
 from coe.utils.release import installed_version
 
 PROGRAM = "coe"
@@ -33,6 +35,7 @@ PROJECT = "project"
 """The folder of the models beside the cluster files."""
 PROJECT_URI = f"{IN_IMAGE}{FOLDER}/{PROJECT}"
 """The same folder on every node."""
+WRITTEN_IMPORT_PATH = "coe.serve:planned"
 MAKE_LOCK = (
     f"rm -f {LOCK} && coe plan --write cluster && uv pip compile cluster/{REQUIREMENTS} --generate-hashes "
     f"--python-version {sys.version_info.major}.{sys.version_info.minor} --python-platform linux -o {LOCK}"
@@ -54,6 +57,21 @@ CUDA_12_BEFORE = Version("2.15")
 """The first release without a build for CUDA 12.6 (https://github.com/pytorch/pytorch/issues/190385)."""
 TORCH_CUDA_12 = "https://download.pytorch.org/whl/cu126"
 _LOCKED = re.compile(r"^([\w.-]+)(?:\[[^]]*\])?==([^\s;\\]+)", re.MULTILINE)
+
+
+def for_installed_ray(config: dict[str, Any]) -> dict[str, Any]:
+    """Return a Serve config in which the head node uploads the image's models, if Ray cannot read them in place."""
+
+    def with_upload(application: dict[str, Any]) -> dict[str, Any]:
+        if application.get("runtime_env") != {"working_dir": PROJECT_URI}:
+            return application
+
+        rest = {key: value for key, value in application.items() if key != "runtime_env"}
+        return rest | {"import_path": WRITTEN_IMPORT_PATH, "args": {"folder": FOLDER, **application["args"]}}
+
+    if capabilities.NODE_FOLDERS.is_available:
+        return config
+    return config | {"applications": list(map(with_upload, config.get("applications", ())))}
 
 
 def requirements(extras: Collection[str]) -> tuple[str, ...]:

@@ -10,7 +10,6 @@ from coe.deploy.blueprint import Blueprint
 from coe.deploy.bound_updates import replace_cascade
 from coe.deploy.flow import Log, deploy_and_wait
 from coe.deploy.http_proxy import proxy_of
-from coe.utils.private_api import build_app
 
 
 def update_in_place(blueprint: Blueprint, name: str, router: Deployment, command: str, log: Log) -> str:
@@ -32,9 +31,9 @@ def update_in_place(blueprint: Blueprint, name: str, router: Deployment, command
     if "is_bound" in router.user_config:
         prefix = prefix_of(router.name)
         cascade = blueprint.as_bound_update(prefix).application(is_bound=True, prefix=prefix)
-        replace_cascade(build_app(cascade, name=name, default_runtime_env=environment), prefix, command, log)
+        replace_cascade(applications.mounted(cascade, name, None, environment), prefix, command, log)
     else:
         cascade = blueprint.as_update_of(name, environment).application()
-        application = build_app(cascade, name=name, route_prefix=route_prefix, default_runtime_env=environment)
+        application = applications.mounted(cascade, name, route_prefix, environment)
         deploy_and_wait(application, url, log, command=command)
     return url

@@ -20,8 +20,7 @@ from coe.deploy.pending_replicas import PendingReplicas
 from coe.deploy.room import Demand, ReplicaClaim, Resources, Room
 from coe.serving.gpu_layout import read_reservations
 from coe.serving.replica_discovery import Replicas
-from coe.utils import private_controller
-from coe.utils.private_api import available_resources_per_node
+from coe.utils import private_api, private_controller
 
 
 @dataclass(frozen=True)
@@ -86,7 +85,9 @@ class LiveCluster:
         ]
         targets = {name: deployment["target"] for name, deployment in deployments.items()}
         failed = frozenset(name for name, deployment in deployments.items() if deployment["status"] == "DEPLOY_FAILED")
-        return ClusterReading(living(ray.nodes()), available_resources_per_node(), replicas, targets, failed)
+        return ClusterReading(
+            living(ray.nodes()), private_api.available_resources_per_node(), replicas, targets, failed
+        )
 
     def _ask_controller(self) -> dict[str, dict[str, Any]]:
         """Wait for a busy or restarting controller, as `serve.status` does."""

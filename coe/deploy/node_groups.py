@@ -17,6 +17,7 @@ from coe.types import Access, Offer, Plan, Scaling
 from coe.types.hardware import ALWAYS_PAID
 from coe.types.kubernetes import KubernetesSettings
 from coe.types.servers import AnyPlan, ServerPlan
+from coe.utils import capabilities
 from coe.web.open_files import ON_NODES, proxy_setting
 
 
@@ -316,7 +317,8 @@ def environment(plan: AnyPlan, *, is_head: bool = False) -> dict[str, str]:
     """Environment variables that every node needs before Ray starts there."""
     patience = {} if is_head else {"RAY_gcs_rpc_server_reconnect_timeout_s": str(WITHOUT_HEAD_S)}
     path = ":".join([FOLDER, *filter(None, [plan.python_path])])
-    return {**SERVE_ENV, **proxy_setting(ON_NODES), **patience, "PYTHONPATH": path}
+    connections = proxy_setting(ON_NODES) if capabilities.HAPROXY.is_available else {}
+    return {**SERVE_ENV, **connections, **patience, "PYTHONPATH": path}
 
 
 def extras(plan: AnyPlan) -> list[str]:

@@ -16,6 +16,7 @@ from coe.errors import InvalidInput, Problem, Unavailable
 from coe.members.checks import self_check
 from coe.members.remote import opened
 from coe.storage import files, permissions
+from coe.utils import capabilities, private_api
 
 MAX_BYTES = 500 * 2**20
 """Ray keeps packages in the memory of the head node, and accepts none that are larger."""
@@ -25,6 +26,7 @@ MARKER = ".written-by-coe"
 """The file that marks a folder as generated. Its first line names the plan."""
 NOT_CONTENT = (MARKER, "__pycache__")
 """Files that change while the models stay the same."""
+USE_BUCKET = "use a bucket or a shared folder: `service: {code: s3://bucket/coe}`"
 _SHOWN = 3
 
 
@@ -75,12 +77,24 @@ def left_out(project: Path, names: Iterable[str], without: Collection[Path] = ()
     return [name for name in names if Path(os.path.normpath(name)) not in there]
 
 
+def check_place(place: str) -> None:
+    """Raise `InvalidInput` for a `service.code` that the installed Ray cannot read."""
+    if place.startswith(IN_IMAGE):
+        capabilities.NODE_FOLDERS.require("coe.yaml: service.code", place, USE_BUCKET)
+
+
+def is_too_large(package: Path) -> bool:
+    """Return whether Ray would refuse to upload a folder."""
+    return sum(path.stat().st_size for path in package.rglob("*")) > MAX_BYTES
+
+
 def publish(package: Path, place: str) -> str:
     """Put a folder as a zip file into a place that every node reads, and return its URI for `runtime_env`. A place in the image
     (`local://`) is returned as it is.
 
     The file is named for its content, so the same code is written once, and a URI always means the same code.
     """
+    check_place(place)
     if place.startswith(IN_IMAGE):
         return place
     paths = sorted(path for path in package.rglob("*") if path.is_file())
@@ -104,12 +118,15 @@ def publish(package: Path, place: str) -> str:
 
 def upload(package: Path, without: Collection[str] = ()) -> str:
     """Give a folder to the connected cluster, except for some relative paths, and return its URI for `runtime_env`."""
-    from coe.utils.private_api import get_uri_for_directory, upload_package_if_needed
-
     excludes = [*NOT_CONTENT, *(f"/{path}" for path in without)]
-    uri = str(get_uri_for_directory(str(package), include_gitignore=False, excludes=excludes))
+    if not capabilities.uses_private_apis():
+        from coe.deploy.connection import upload_as_driver  # imports Ray
+
+        return upload_as_driver(package, excludes)
+
+    uri = str(private_api.get_uri_for_directory(str(package), include_gitignore=False, excludes=excludes))
     with tempfile.TemporaryDirectory() as place:
-        upload_package_if_needed(uri, place, str(package), include_gitignore=False, excludes=excludes)
+        private_api.upload_package_if_needed(uri, place, str(package), include_gitignore=False, excludes=excludes)
     return uri
 
 

@@ -30,6 +30,7 @@ from coe.deploy.package import IN_IMAGE
 from coe.members.checks import self_check
 from coe.serving.router_config import item_format
 from coe.types import Plan
+from coe.utils.capabilities import uses_private_apis
 from coe.utils.private_api import replica_counts
 from coe.utils.release import release_id
 
@@ -98,8 +99,8 @@ def package_digests(plan: Plan, package: Path) -> dict[str, str]:
 
 
 def running_envs(application: str) -> dict[str, RuntimeEnv]:
-    """Return the `runtime_env` of each of an application's deployments that has a running replica."""
-    if not ray.is_initialized() or application not in applications.applications():
+    """Return the `runtime_env` of each of an application's deployments that has a running replica to keep."""
+    if not uses_private_apis() or not ray.is_initialized() or application not in applications.applications():
         return {}
 
     replicas = replica_counts(application)

@@ -10,7 +10,7 @@ import ray
 
 from coe.cluster.autoscaler import AutoscalerState, read_autoscaler
 from coe.cluster.pending import DeploymentState, deployment_states, describe_missing_node
-from coe.utils.private_api import get_serve_client
+from coe.cluster.serve_state import application_details
 
 CHECK_INTERVAL_S = 10.0
 
@@ -35,7 +35,7 @@ class PendingDeployment(NamedTuple):
 
 def pending_deployments(application: str, autoscaler: AutoscalerState | None) -> list[PendingDeployment]:
     """Return an application's deployments that have pending replicas on the connected cluster."""
-    details = get_serve_client().get_serve_details()["applications"].get(application, {})
+    details = application_details().get(application, {})
 
     deployments = []
     for name, state in deployment_states(details).items():

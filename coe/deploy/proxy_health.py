@@ -9,6 +9,7 @@ from ray import serve
 from ray.exceptions import ActorDiedError, GetTimeoutError, RayActorError, RayTaskError
 
 from coe.errors import Command, Unavailable
+from coe.utils.capabilities import uses_private_apis
 from coe.utils.private_api import serve_controller
 
 START_S = 120.0
@@ -30,8 +31,7 @@ def recover_from_failed_start(error: Exception) -> None:
     cause = _cause_of_failure(error)
     while not cause and time.monotonic() < deadline_s:
         try:
-            proxies = ray.get(serve_controller().get_proxies.remote())
-            if ray.get([proxy.ready.remote() for proxy in proxies.values()], timeout=START_S / 4):
+            if _are_proxies_ready():
                 return
         except (GetTimeoutError, RayActorError, RayTaskError) as later:
             cause = _cause_of_failure(later)
@@ -40,6 +40,15 @@ def recover_from_failed_start(error: Exception) -> None:
     if not serve.status().applications:
         serve.shutdown()
     raise Unavailable(f"Ray Serve's proxy cannot start: {cause or error}{_remedy(cause)}")
+
+
+def _are_proxies_ready() -> bool:
+    """Return whether the proxies run. Only through private APIs does a failed one raise its error."""
+    if not uses_private_apis():
+        return set(serve.status().proxies.values()) == {"HEALTHY"}
+
+    proxies = ray.get(serve_controller().get_proxies.remote())
+    return bool(ray.get([proxy.ready.remote() for proxy in proxies.values()], timeout=START_S / 4))
 
 
 def _cause_of_failure(error: Exception) -> str:

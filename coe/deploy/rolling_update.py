@@ -5,6 +5,8 @@
 3. The router switches to the new plan. It restarts only if its own settings have changed.
 4. The replicas that the new plan does not need stop.
 
+On a Ray that cannot start new replicas first, the changed models restart one after the other instead.
+
 `coe.deploy.update_steps` makes the decisions, and `coe.deploy.step_watch` finds the replicas that are blocked.
 """
 
@@ -20,6 +22,7 @@ from ray.serve import Deployment
 from coe.cluster.deployment_names import planned_name
 from coe.cluster.keeper import BESIDE, KEEPER
 from coe.cluster.labels import NODE_TYPE_LABEL
+from coe.cluster.serve_options import with_surge
 from coe.deploy.applications import GATEWAY, applications, deployed, send, submitted_deployments
 from coe.deploy.initial_replicas import sized_for_current_load, starting_at
 from coe.deploy.live_cluster import LiveCluster
@@ -29,6 +32,7 @@ from coe.deploy.update_steps import Disruption, Goal, StepPlanner
 from coe.errors import Unavailable
 from coe.router.balancing import ROUTER
 from coe.router.scaling import Bounds
+from coe.utils import capabilities
 from coe.utils.private_api import (
     BuiltApplication,
     autoscaling_config,
@@ -184,6 +188,10 @@ class _Update:
                 self._step[name] = with_fixed_replicas(self._step[name], self._old_counts[name])
 
     def _start_next_models(self) -> None:
+        if not capabilities.SURGE.is_available and (replaced := sorted(filter(self._is_replaced, self._waiting))):
+            self._restart_in_place(replaced[0])
+            return
+
         planner = self._planner()
         crowded = {name for name in self._waiting if planner.forecast(name) != Disruption()}
         renting = {name for name in crowded if self._watch.may_rent(name, self._goals[name].demand)}
@@ -198,6 +206,12 @@ class _Update:
             rents = self._watch.may_rent(name, self._goals[name].demand) and not planner.fit_at_once([name])
             self._start(name, NODE_SURGE_PERCENT if rents else BESIDE)
 
+    def _restart_in_place(self, name: str) -> None:
+        effect = "is unavailable" if self._old_counts[name] <= 1 else "has fewer replicas"
+        remedy = f"Ray {capabilities.SURGE.since} and later start the new replicas first"
+        self._notify(f"restarting {model_names([name])}, which {effect} meanwhile; {remedy}")
+        self._start(name)
+
     def _update_router(self) -> None:
         """Switch the router, or the gateway, to the new version before the replicas that it no longer calls stop."""
         router = self._new[self._router]
@@ -210,11 +224,12 @@ class _Update:
         # A gateway holds the state of its routes, so there are never two.
         has_room = self._planner().forecast(self._router) == Disruption()
         is_single = min(self._old_counts[self._router], self._goals[self._router].replicas) <= 1
-        if self._router == GATEWAY or not (has_room or is_single):
+        if self._router == GATEWAY or not capabilities.SURGE.is_available or not (has_room or is_single):
             if is_single and self._is_replaced(self._router):
+                header = " and Retry-After" if capabilities.RETRY_AFTER.is_available else ""
                 self._notify(
                     f"restarting the {self._router}, whose settings or release changed: for a few seconds, "
-                    "all queries are rejected with 503 and Retry-After"
+                    f"all queries are rejected with 503{header}"
                 )
             self._deploy_router(_rejecting(router))
             return
@@ -222,7 +237,7 @@ class _Update:
         self._notify(f"starting next to the running replicas, without downtime: {self._router}")
         if not has_room and self._is_replaced(self._router):
             self._deploy_router(_without_claim(router))
-        self._deploy_router(router.options(max_surge_percent=BESIDE))
+        self._deploy_router(with_surge(router, BESIDE))
 
     def _deploy_router(self, router: Deployment) -> None:
         if self._router != GATEWAY and self._needs_replicas(self._router):
@@ -245,7 +260,7 @@ class _Update:
         if name in self._initial:
             deployment = starting_at(deployment, self._initial[name])
 
-        self._step[name] = deployment.options(max_surge_percent=surge_percent)
+        self._step[name] = with_surge(deployment, surge_percent)
         self._waiting.discard(name)
         self._displaced.discard(name)
         self._started.add(name)
@@ -296,7 +311,8 @@ class _Update:
         disruption = planner.disruption(replicas)
 
         is_harmless = replicas and not (disruption.kept or disruption.outages)
-        if not is_harmless and self._watch.quiet_s < REPACK_S and planner.can_repack(name, blocked):
+        may_move = capabilities.REPLICA_MOVES.is_available and self._watch.quiet_s < REPACK_S
+        if not is_harmless and may_move and planner.can_repack(name, blocked):
             self._watch.notify_once(f"{self._shortage(name)}; waiting for the router to move smaller replicas")
         elif not replicas:
             return False
@@ -418,7 +434,7 @@ def is_bound_router(deployment: Deployment) -> bool:
 
 def has_surge(deployment: Deployment) -> bool:
     """Return whether a deployment starts new replicas before it stops the old ones."""
-    return bool(deployment_version(deployment).deployment_config.max_surge_percent)
+    return capabilities.SURGE.is_available and bool(deployment_version(deployment).deployment_config.max_surge_percent)
 
 
 def min_replicas(deployment: Deployment) -> int:
@@ -490,7 +506,7 @@ def _rejecting(router: Deployment) -> Deployment:
 def _without_claim(router: Deployment) -> Deployment:
     """Return a router that starts beside the old one on a full node. A third one takes over with the reservation."""
     options = {**(router.ray_actor_options or {}), "num_cpus": 0, "num_gpus": 0}
-    return router.options(ray_actor_options=options, max_replicas_per_node=None, max_surge_percent=BESIDE)
+    return with_surge(router.options(ray_actor_options=options, max_replicas_per_node=None), BESIDE)
 
 
 def _replica_bounds(deployment: Deployment) -> Bounds:

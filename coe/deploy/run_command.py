@@ -22,7 +22,6 @@ from coe.deploy.blueprint import Blueprint
 from coe.deploy.flow import RAY_DEFAULT_NAME, Log, Mount, choose_mount, deploy_and_wait, running_name, stop_conflicts
 from coe.deploy.http_proxy import proxy_of, running_proxy
 from coe.errors import InvalidInput, Problem, Unavailable
-from coe.utils.private_api import build_app
 
 WATCH_TIMEOUT_MS = 200
 
@@ -186,7 +185,7 @@ class ForegroundApplication:
 
         url = proxy.url(mount.route_prefix)
         blueprint = blueprint.as_update_of(mount.name)
-        application = build_app(blueprint.application(), name=mount.name, route_prefix=mount.route_prefix)
+        application = applications.mounted(blueprint.application(), mount.name, mount.route_prefix)
         deploy_and_wait(
             application,
             url,

@@ -9,11 +9,10 @@ import ray
 from ray.serve import Deployment
 
 from coe.cluster.deployment_names import SEPARATOR, planned_name
+from coe.cluster.serve_state import deployment_statuses, replica_counts
 from coe.deploy import applications
 from coe.router.balancing import ROUTER
 from coe.types import Plan
-from coe.utils.private_api import replica_counts
-from coe.utils.private_controller import deployment_statuses
 
 OUTCOME_TIMEOUT_S = 180.0
 POLL_S = 0.5

@@ -3,6 +3,7 @@
 from __future__ import annotations
 
 import json
+import os
 import re
 import ssl
 import time
@@ -15,15 +16,15 @@ from dataclasses import dataclass
 from typing import Any
 
 import ray
-from ray.serve.schema import ApplicationStatus
+from ray.serve.schema import ApplicationStatus, DeploymentStatus
 
 from coe.cluster.autoscaler import read_autoscaler
 from coe.cluster.labels import NODE_TYPE_LABEL
 from coe.cluster.nodes import HEAD as HEAD
 from coe.cluster.nodes import Matching, Node, living, possible_offers
+from coe.cluster.serve_state import serve_details, statuses
 from coe.cost.catalog import bundled_catalog
 from coe.cost.machines import name_of, price_list
-from coe.deploy.applications import serve_details, statuses
 from coe.deploy.build import APPLICATION
 from coe.deploy.connection import connected
 from coe.deploy.ledger_files import fetch_ledger as fetch_ledger
@@ -32,7 +33,6 @@ from coe.deploy.smoke_check import exception_in
 from coe.errors import InvalidInput, Problem, Unavailable
 from coe.servers.heartbeats import node_types as node_types
 from coe.types import Offer, Plan, Prices
-from coe.utils.private_api import RAY_SERVE_ENABLE_DIRECT_INGRESS
 
 READY_S = 180.0
 """Seconds without progress after which a service does not come up."""
@@ -118,7 +118,8 @@ def routers_may_be_apart(found: Matching) -> bool:
 
 def has_direct_ingress() -> bool:
     """True where Serve's proxy calls a router's own port, as with the settings of our cluster files, and not through Ray."""
-    return bool(RAY_SERVE_ENABLE_DIRECT_INGRESS)
+    setting = os.environ.get("RAY_SERVE_ENABLE_DIRECT_INGRESS", os.environ.get("RAY_SERVE_THROUGHPUT_OPTIMIZED"))
+    return "1" in (setting, os.environ.get("RAY_SERVE_ENABLE_HA_PROXY"))
 
 
 def own_node_id() -> str:
@@ -308,7 +309,9 @@ def wait_until_running(address: str, timeout_s: float, name: str = APPLICATION) 
                 raise Unavailable(_why_failed(application))
             if time.monotonic() > deadline:
                 deployments = {} if application is None else application["deployments"]
-                waiting = [f"{name}: {d['status'].value} {d['message']}" for name, d in deployments.items()]
+                waiting = [
+                    f"{name}: {DeploymentStatus(d['status']).value} {d['message']}" for name, d in deployments.items()
+                ]
                 raise Unavailable(
                     f"the service is {status} after {timeout_s:.0f} s:\n" + _last_lines("\n".join(waiting))
                 )

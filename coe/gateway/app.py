@@ -14,6 +14,7 @@ from typing import Any
 from ray import serve
 from ray.serve import Application
 
+from coe.cluster.serve_options import ingress
 from coe.cluster.versions import versioned
 from coe.errors import InvalidInput, Problem
 from coe.gateway.capacity import MAX_REQUESTS
@@ -71,7 +72,7 @@ def refuse_several(replicas: int) -> None:
         raise InvalidInput(Problem("gateway: num_replicas", "must be 1 on Ray", str(replicas), remedy))
 
 
-@serve.ingress()
+@ingress
 class GatewayReplica:
     """The gateway as a Serve ingress."""
 

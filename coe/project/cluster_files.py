@@ -13,7 +13,7 @@ from coe.deploy.hub_token import needed_token
 from coe.deploy.hub_weights import hub_members, hub_name
 from coe.deploy.image import PROJECT_URI
 from coe.deploy.node_groups import TOKENS_THERE
-from coe.deploy.package import add_files, publish, stage
+from coe.deploy.package import USE_BUCKET, add_files, is_too_large, publish, stage
 from coe.errors import Command, InvalidInput, Problem
 from coe.members.checks.self_check import NO_SAMPLES, Samples
 from coe.project.captured_data import check_captures
@@ -23,6 +23,7 @@ from coe.project.server_speeds import command_of
 from coe.storage import files
 from coe.types import BearerTokens, Offer, Plan
 from coe.types.servers import ServedModel, ServerPlan
+from coe.utils import capabilities
 
 
 def refuse_own_folder(project: ProjectFolder, folder: Path) -> None:
@@ -69,6 +70,10 @@ def write_files(
 
     staged = stage(project.folder, project.cache.path(STAGED), contents, most_bytes=None)
     add_files(staged, samples.texts, is_private=samples.are_private)
+    if settings.code is None and (not isinstance(plan, Plan) or is_too_large(staged)):
+        value = "none, so the nodes would read the project from their image"
+        capabilities.NODE_FOLDERS.require("coe.yaml: service.code", value, USE_BUCKET)
+
     code = PROJECT_URI if settings.code is None else publish(staged, settings.code)
     content = config(code, TOKENS_THERE if beside else None)
     setup = setup_here(

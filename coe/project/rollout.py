@@ -14,12 +14,12 @@ from urllib.parse import urlsplit
 import yaml
 
 from coe.deploy import local_cluster, service
-from coe.deploy.applications import RELEASE_ENV, built, start_serve
+from coe.deploy.applications import RELEASE_ENV, start_serve
 from coe.deploy.contents import Contents, contents
 from coe.deploy.deployment_packages import shares
 from coe.deploy.flow import deploy_and_wait
 from coe.deploy.http_proxy import proxy_of, running_proxy
-from coe.deploy.package import IN_IMAGE, add_files, publish, stage, upload
+from coe.deploy.package import IN_IMAGE, add_files, check_place, publish, stage, upload
 from coe.errors import Command, InvalidInput, Problem
 from coe.members.checks.self_check import NO_SAMPLES, Samples
 from coe.project.captured_data import check_captures
@@ -122,11 +122,10 @@ def change_to(
 
     start_serve(config)
     loading_s = deploy_and_wait(
-        built(config),
+        config,
         state.url,
         notify,
         command=str(Command("up")),
-        config=config,
         loading_s=None if previous is None else previous.loading_s,
         is_working=is_working,
     )
@@ -178,6 +177,7 @@ def packages(
     """
     place, staged, own = project.file.service.code, project.cache.path(STAGED), project.cache.path(CODE).resolve()
     if place is not None and place.startswith(IN_IMAGE):
+        check_place(place)
         return dict.fromkeys(named, place)
     tokens = project.file.service.access.tokens
     found = travelling(project, [*named.values()], *([] if where == "cluster" or tokens is None else [tokens]))

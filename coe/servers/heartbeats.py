@@ -13,7 +13,7 @@ from typing import Any, Literal
 import ray
 
 from coe.cluster.labels import NODE_TYPE_LABEL
-from coe.utils.private_api import internal_kv_get_gcs_client
+from coe.utils import private_api
 
 EVERY_S = 0.5
 MISSED = 20
@@ -33,7 +33,7 @@ class Heartbeats:
     """The heartbeats of one kind of sender in one application. Methods raise Ray's errors where its head does not answer."""
 
     def __init__(self, application: str, senders: Literal["servers", "gateways"]) -> None:
-        self._store = internal_kv_get_gcs_client()
+        self._store = private_api.internal_kv_get_gcs_client()
         self._prefix = f"{application} {senders} ".encode()
         self._own, self._sent = self._prefix + uuid.uuid4().hex.encode(), 0
         self._seen: dict[bytes, tuple[bytes, int]] = {}

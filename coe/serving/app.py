@@ -17,12 +17,12 @@ from typing import Any
 from pydantic import BaseModel, ConfigDict
 from ray import serve
 from ray.serve import Application, Deployment
-from ray.serve.config import BackpressureConfig
 
 from coe.cluster.keeper import keeper_of
 from coe.cluster.labels import hosted_options, replica_options
 from coe.cluster.nodes import HEAD, Matching, Places
 from coe.cluster.replica_memory import requested_bytes
+from coe.cluster.serve_options import retry_after_options
 from coe.cluster.vcpu_replicas import max_replicas_per_node, stays_on_head
 from coe.cluster.versions import versioned
 from coe.cost.capacity import in_flight
@@ -163,7 +163,7 @@ class _ApplicationBuilder:
             user_config=config.to_user_config(is_bound=self.is_bound),
             max_ongoing_requests=ROUTER_QUEUE,
             max_replicas_per_node=plan.router.per_node if plan.router.shares_node and settings.has_peers else None,
-            backpressure_config=BackpressureConfig(status_code=503, retry_after_s=RETRY_S),
+            **retry_after_options(RETRY_S),
             **router_options(plan, args.scaling, args.router_limit, self.build_id),
         )
         return deployment.bind(config, settings, handles)

@@ -12,15 +12,11 @@ import ray
 
 from coe.cluster.autoscaler import TIMEOUT_S, read_autoscaler
 from coe.cluster.deployment_names import prefix_of, with_prefix
-from coe.cluster.nodes import NODE_ID_LABEL, Node
+from coe.cluster.nodes import NODE_ID_LABEL, Node, living
 from coe.cluster.pending import deployment_states
+from coe.cluster.serve_state import application_details
 from coe.serving.cluster_snapshot import Checkpoint, ClusterSnapshot, NodeLifetime
-from coe.utils.private_api import (
-    GcsNodeInfo,
-    available_resources_per_node,
-    get_serve_client,
-    internal_kv_get_gcs_client,
-)
+from coe.utils import private_api
 
 DETAILS_INTERVAL_S = 10.0
 """The time between readings of all replicas, which are expensive for Serve's controller."""
@@ -49,9 +45,7 @@ class ClusterReader:
         Args:
             with_departed: Whether to include the nodes that have left.
         """
-        state = None if with_departed else GcsNodeInfo.GcsNodeState.ALIVE
-        infos = internal_kv_get_gcs_client().get_all_node_info(timeout=TIMEOUT_S, state_filter=state)
-        nodes = tuple(map(_lifetime, infos.values()))
+        nodes = self._read_nodes(with_departed)
 
         now_s = time.monotonic()
         if self._latest is not None and _live_ids(nodes) != _live_ids(self._latest.nodes):
@@ -66,7 +60,7 @@ class ClusterReader:
         return self._latest
 
     def _read_usage(self, nodes: tuple[NodeLifetime, ...]) -> ClusterSnapshot:
-        applications = dict(get_serve_client().get_serve_details()["applications"])
+        applications = application_details()
         states = deployment_states(applications.pop(self._application, {}))
         deployments = with_prefix(self._prefix, states)
 
@@ -77,7 +71,7 @@ class ClusterReader:
         if not deployments and self._latest is not None:
             deployments = dict(self._latest.deployments)
 
-        available = available_resources_per_node()
+        available = self._read_free_resources()
         return ClusterSnapshot(
             nodes=nodes,
             deployments=deployments,
@@ -93,26 +87,60 @@ class ClusterReader:
 
     def load_checkpoint(self) -> Checkpoint | None:
         """Return the checkpoint that a router of this application stored last, if any."""
-        key = self._key.encode()
-        stored = internal_kv_get_gcs_client().internal_kv_multi_get([key], _NAMESPACE, timeout=TIMEOUT_S)
-        return Checkpoint(**json.loads(stored[key])) if key in stored else None
+        stored = self._load(_NAMESPACE, self._key)
+        return None if stored is None else Checkpoint(**json.loads(stored))
 
     def store_checkpoint(self, checkpoint: Checkpoint) -> None:
         """Store a checkpoint in Ray, where it outlives this router."""
-        key = self._key.encode()
-        value = json.dumps(checkpoint._asdict()).encode()
-        internal_kv_get_gcs_client().internal_kv_put(key, value, True, _NAMESPACE, timeout=TIMEOUT_S)
+        self._store(_NAMESPACE, self._key, json.dumps(checkpoint._asdict()).encode())
 
     def load_drift_state(self, key: str) -> bytes | None:
         """Return the drift state that a router of this application last stored under a key, if any."""
-        name = f"{self._key}/{key}".encode()
-        stored = internal_kv_get_gcs_client().internal_kv_multi_get([name], _DRIFT_NAMESPACE, timeout=TIMEOUT_S)
-        return bytes(stored[name]) if name in stored else None
+        return self._load(_DRIFT_NAMESPACE, f"{self._key}/{key}")
 
     def store_drift_state(self, key: str, content: bytes) -> None:
         """Store a drift state in Ray, where it outlives this router's node."""
-        name = f"{self._key}/{key}".encode()
-        internal_kv_get_gcs_client().internal_kv_put(name, content, True, _DRIFT_NAMESPACE, timeout=TIMEOUT_S)
+        self._store(_DRIFT_NAMESPACE, f"{self._key}/{key}", content)
+
+    def _read_nodes(self, with_departed: bool, /) -> tuple[NodeLifetime, ...]:
+        state = None if with_departed else private_api.GcsNodeInfo.GcsNodeState.ALIVE
+        infos = private_api.internal_kv_get_gcs_client().get_all_node_info(timeout=TIMEOUT_S, state_filter=state)
+        return tuple(map(_lifetime, infos.values()))
+
+    def _read_free_resources(self) -> dict[str, dict[str, float]]:
+        return dict(private_api.available_resources_per_node())
+
+    def _load(self, namespace: bytes, key: str, /) -> bytes | None:
+        name = key.encode()
+        stored = private_api.internal_kv_get_gcs_client().internal_kv_multi_get([name], namespace, timeout=TIMEOUT_S)
+        return bytes(stored[name]) if name in stored else None
+
+    def _store(self, namespace: bytes, key: str, content: bytes, /) -> None:
+        private_api.internal_kv_get_gcs_client().internal_kv_put(
+            key.encode(), content, True, namespace, timeout=TIMEOUT_S
+        )
+
+
+class PublicClusterReader(ClusterReader):
+    """A reader that needs no private API. It stores nothing, and sees neither departed nodes nor jobs outside Serve."""
+
+    def _read_nodes(self, _with_departed: bool, /) -> tuple[NodeLifetime, ...]:
+        """Date each node from the first snapshot that has it. The initial ones are older than this router."""
+        nodes = living(ray.nodes())
+        if self._latest is None:
+            return tuple(NodeLifetime(node, 0.0) for node in nodes)
+
+        starts_s = {entry.node.id: entry.start_s for entry in self._latest.nodes}
+        return tuple(NodeLifetime(node, starts_s.get(node.id, time.time())) for node in nodes)
+
+    def _read_free_resources(self) -> dict[str, dict[str, float]]:
+        return {}
+
+    def _load(self, _namespace: bytes, _key: str, /) -> bytes | None:
+        return None
+
+    def _store(self, _namespace: bytes, _key: str, _content: bytes, /) -> None:
+        pass
 
 
 def _lifetime(info: Any) -> NodeLifetime:
@@ -120,7 +148,7 @@ def _lifetime(info: Any) -> NodeLifetime:
     labels = {NODE_ID_LABEL: node_id, **info.labels}
     node = Node(node_id, info.node_manager_address, labels, dict(info.resources_total))
 
-    is_alive = info.state == GcsNodeInfo.GcsNodeState.ALIVE
+    is_alive = info.state == private_api.GcsNodeInfo.GcsNodeState.ALIVE
     return NodeLifetime(node, info.start_time_ms / 1000, math.inf if is_alive else info.end_time_ms / 1000)
 
 

@@ -14,11 +14,11 @@ from coe.cluster.autoscaler import read_autoscaler
 from coe.cluster.deployment_names import with_prefix
 from coe.cluster.nodes import living
 from coe.cluster.pending import deployment_states
+from coe.cluster.serve_state import application_details
 from coe.cost.gpu_count import ray_share
 from coe.router.preemption import Gpu
 from coe.serving.gpu_packing import START_S, GpuUsage
-from coe.utils import private_controller
-from coe.utils.private_api import available_resources_per_node, get_serve_client
+from coe.utils import private_api, private_controller
 
 
 class GpuControl:
@@ -33,7 +33,7 @@ class GpuControl:
         return await asyncio.to_thread(self._read_usage)
 
     def _read_usage(self) -> GpuUsage | None:
-        details = get_serve_client().get_serve_details()["applications"].get(self._application, {})
+        details = application_details().get(self._application, {})
         application = {"deployments": with_prefix(self._prefix, details.get("deployments", {}))}
         if not any(state.pending for state in deployment_states(application).values()):
             return None
@@ -42,7 +42,7 @@ class GpuControl:
         return GpuUsage(
             application,
             living(ray.nodes()),
-            {node_id: free.get("GPU", 0.0) for node_id, free in available_resources_per_node().items()},
+            {node_id: free.get("GPU", 0.0) for node_id, free in private_api.available_resources_per_node().items()},
             is_growing=autoscaler is not None and bool(autoscaler.starting),
             can_grow=autoscaler is not None,
             leaving=private_controller.leaving_nodes(),

@@ -30,6 +30,7 @@ from coe.serving.gpu_layout import GpuReservation
 from coe.serving.logs import write_to_serves_log
 from coe.serving.model_loading import check_outputs, loaded, replica_device
 from coe.serving.pipeline import build_pipeline
+from coe.serving.replica_discovery import Addressable
 from coe.serving.replica_server import PredictBatch, ReplicaServer
 from coe.serving.transport import Address
 from coe.types import ApiPrice, Offer, Placement, Pool
@@ -37,7 +38,7 @@ from coe.types import ApiPrice, Offer, Placement, Pool
 log = logging.getLogger("coe.member")
 
 
-class MemberReplica:
+class MemberReplica(Addressable):
     """A replica that loads a placement's models, and answers one batch at a time.
 
     Args:

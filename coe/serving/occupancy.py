@@ -12,9 +12,9 @@ import ray
 from coe.cluster.autoscaler import read_autoscaler
 from coe.cluster.deployment_names import planned_name, prefix_of
 from coe.cluster.nodes import Matching, Node, living
+from coe.cluster.serve_state import application_details
 from coe.router.balancing import ROUTER
 from coe.types import Offer, Plan, Scaling
-from coe.utils.private_api import get_serve_client
 
 
 def match_connected(plan: Plan, nodes: Sequence[Node], others: Sequence[Offer], scaling: Scaling | None) -> Matching:
@@ -39,9 +39,7 @@ def connected_nodes(plan_name: str) -> tuple[Node, ...]:
     if not ray.is_initialized():
         return ()
 
-    client = get_serve_client(raise_if_no_controller_running=False)
-    applications = {} if client is None else client.get_serve_details()["applications"]
-    reserved = reserved_cpus(applications, plan_name)
+    reserved = reserved_cpus(application_details(needs_serve=False), plan_name)
     return tuple(replace(node, reserved_cpus=reserved.get(node.id, 0.0)) for node in living(ray.nodes()))
 
 

@@ -18,18 +18,14 @@ from functools import lru_cache
 from typing import Any
 
 import ray
+from ray import serve
 from ray.serve.schema import ReplicaState
 
 from coe.cluster.deployment_names import with_prefix
-from coe.utils.private_api import (
-    SERVE_NAMESPACE,
-    DeploymentID,
-    LongPollNamespace,
-    ReplicaID,
-    RequestMetadata,
-    get_serve_client,
-    serve_controller,
-)
+from coe.cluster.serve_state import deployment_details
+from coe.utils import capabilities, private_api
+from coe.utils.capabilities import uses_private_apis
+from coe.utils.private_api import serve_controller
 
 EVERY_S = 1.0
 UNCHANGED_S = 30.0
@@ -47,8 +43,7 @@ def running_replicas(application: str, prefix: str = "") -> Mapping[str, Collect
 
 def unhealthy_deployments(application: str, prefix: str = "") -> list[str]:
     """Return the deployments that have lost a replica. Serve gives this status only to those that were once healthy."""
-    applications = get_serve_client().get_serve_details()["applications"]
-    deployments = with_prefix(prefix, applications.get(application, {"deployments": {}})["deployments"])
+    deployments = with_prefix(prefix, deployment_details(application))
     return [name for name, deployment in deployments.items() if deployment["status"] == "UNHEALTHY"]
 
 
@@ -57,18 +52,27 @@ def _nodes_of_replicas(application: str) -> dict[str, dict[str, str]]:
 
     Reads the same data as `serve.status()`, without its checks, which take forty times as long (30 ms of the router's processor).
     """
-    applications = get_serve_client().get_serve_details()["applications"]
     return {
         name: {r["replica_id"]: r.get("node_id") or "" for r in deployment["replicas"] if r["state"] in ALIVE}
-        for name, deployment in applications.get(application, {"deployments": {}})["deployments"].items()
+        for name, deployment in deployment_details(application).items()
     }
+
+
+class Addressable:
+    """A replica that `Replicas.ask` can reach through public APIs."""
+
+    async def call_if_addressed(self, replica: str, method: str, *args: Any) -> list[Any]:
+        """Answer a broadcast: with a list of the method's result if this is the replica, or else an empty one."""
+        if replica != serve.get_replica_context().replica_id.unique_id:
+            return []
+        return [await getattr(self, method)(*args)]
 
 
 class Replicas:
     """The running replicas of an application, and calls to single ones.
 
     Serve's controller is one process, and a list of all replicas is much work for it. So it is asked after it has announced a
-    change, and not by every router every second.
+    change, and not by every router every second. Public APIs have no announcements, so they are polled.
 
     Deployments are named without `prefix`, and those of the application's other cascades are left out.
     """
@@ -97,8 +101,8 @@ class Replicas:
                 self._asked_s = time.monotonic()
                 if before.keys() != self._known.keys():
                     self._change = None
-            if self._change is None and self._known:
-                keys = [(LongPollNamespace.DEPLOYMENT_TARGETS, self._id_of(name)) for name in self._known]
+            if self._change is None and self._known and uses_private_apis():
+                keys = [(private_api.LongPollNamespace.DEPLOYMENT_TARGETS, self._id_of(name)) for name in self._known]
                 versions = {key: self._versions.get(key, -1) for key in keys}
                 self._change = serve_controller().listen_for_change.remote(versions)
             return self._known
@@ -107,9 +111,12 @@ class Replicas:
         """Return `running` without the cache, since Serve does not announce new deployments."""
         with self._lock:
             self._change = None
+            self._asked_s = -math.inf
         return self.running()
 
     def _has_changed(self) -> bool:
+        if not uses_private_apis():
+            return time.monotonic() - self._asked_s > EVERY_S
         if self._change is None:
             return True
         if not ray.wait([self._change], timeout=0)[0]:
@@ -123,23 +130,37 @@ class Replicas:
 
     async def ask(self, deployment: str, replica: str, method: str, *args: Any, timeout_s: float) -> Any:
         """The result of a method of one replica, which Serve's handles cannot address; None where it gives none in time."""
-        name = uuid.uuid4().hex
-        request = pickle.dumps(RequestMetadata(name, name, call_method=method, app_name=self._application))
+        call = self._call_actor if uses_private_apis() else self._broadcast
         try:
             async with asyncio.timeout(timeout_s):
-                loop = asyncio.get_running_loop()
-                actor = await loop.run_in_executor(self._looking_up, self._actor, deployment, replica)
-                return await actor.handle_request.remote(request, *args)
+                return await call(deployment, replica, method, *args)
         except Exception as error:  # it may have ended with its machine
             log.warning("%s: replica %s is not responding (%s)", deployment, replica, type(error).__name__)
             return None
 
-    def _looked_up(self, deployment: str, replica: str) -> Any:
-        name = ReplicaID(replica, self._id_of(deployment)).to_full_id_str()
-        return ray.get_actor(name, namespace=SERVE_NAMESPACE)
+    async def _call_actor(self, deployment: str, replica: str, method: str, *args: Any) -> Any:
+        name = uuid.uuid4().hex
+        request = pickle.dumps(private_api.RequestMetadata(name, name, call_method=method, app_name=self._application))
+        actor = await asyncio.get_running_loop().run_in_executor(self._looking_up, self._actor, deployment, replica)
+        return await actor.handle_request.remote(request, *args)
 
-    def _id_of(self, deployment: str) -> DeploymentID:
-        return DeploymentID(self._prefix + deployment, self._application)
+    async def _broadcast(self, deployment: str, replica: str, method: str, *args: Any) -> Any:
+        if not capabilities.BROADCAST.is_available:
+            return None
+
+        handle = await asyncio.get_running_loop().run_in_executor(
+            self._looking_up, serve.get_deployment_handle, self._prefix + deployment, self._application
+        )
+        broadcast = handle.broadcast("call_if_addressed", replica, method, *args)
+        replies = await broadcast.results_async(return_exceptions=True)
+        return next((reply[0] for reply in replies if isinstance(reply, list) and reply), None)
+
+    def _looked_up(self, deployment: str, replica: str) -> Any:
+        name = private_api.ReplicaID(replica, self._id_of(deployment)).to_full_id_str()
+        return ray.get_actor(name, namespace=private_api.SERVE_NAMESPACE)
+
+    def _id_of(self, deployment: str) -> Any:
+        return private_api.DeploymentID(self._prefix + deployment, self._application)
 
 
 async def follow(

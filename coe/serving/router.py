@@ -17,9 +17,9 @@ from typing import Any
 
 import numpy as np
 from fastapi import FastAPI, Response
-from ray import serve
 from ray.serve.handle import DeploymentHandle
 
+from coe.cluster.serve_options import ingress
 from coe.router.audits import AuditSampler
 from coe.router.queries import AnswersCallback, Unanswered
 from coe.serving.active_plan import ActivePlan
@@ -32,6 +32,7 @@ from coe.serving.http.protocol import Service
 from coe.serving.http.v2.rpc import V2Methods
 from coe.serving.live_totals import Told
 from coe.serving.logs import write_to_serves_log
+from coe.serving.replica_discovery import Addressable
 from coe.serving.router_config import LiveConfig, RouterSettings, check_live_change
 from coe.serving.self_check_alerts import SelfCheckAlerts
 from coe.serving.serve_cluster import ServeCluster, check_deployment_names
@@ -40,6 +41,7 @@ from coe.serving.shared_totals import TotalsRequest
 from coe.serving.telemetry import provider_of
 from coe.serving.work_report import WorkReport
 from coe.types.records import Answer
+from coe.utils import capabilities
 from coe.web.clock import now_s
 
 log = logging.getLogger("coe.router")
@@ -48,7 +50,7 @@ RETIRE_TIMEOUT_S = 1.0
 """The time that a stopping router waits for earlier plans to answer their last queries."""
 
 
-class BoundRouter:
+class BoundRouter(Addressable):
     """The router for calls through a handle, which can be part of the user's application.
 
     Args:
@@ -69,6 +71,8 @@ class BoundRouter:
         self._models = ServeModels(config.plan, handles, settings, self._cluster)
         self._self_checks = SelfCheckAlerts(self._cluster.running, self._cluster.fetch_self_check)
         self._work_report = None if settings.scaling is None else WorkReport(settings.scaling)
+        if settings.scaling is None and capabilities.needs_autoscaling_for_stats():
+            vars(self)["record_autoscaling_stats"] = None
 
         self._initial_plan = config.plan
         self._config = config
@@ -109,12 +113,14 @@ class BoundRouter:
         cluster = self._cluster
         packing = GpuPacking(cluster.router_id, cluster.replicas, GpuControl(cluster.application, cluster.prefix))
 
-        return [
+        jobs = [
             BackgroundJob("connections", self._models.maintain_connections),
             BackgroundJob("startup watch", self._models.watch_startup),
             BackgroundJob("self-checks", lambda: self._self_checks.run(lambda: self._active.plan)),
-            BackgroundJob("GPU packing", packing.run),
         ]
+        if capabilities.REPLICA_MOVES.is_available:
+            jobs.append(BackgroundJob("GPU packing", packing.run))
+        return jobs
 
     # --- Called by the user's deployments -----------------------------------------------------------------------------
 
@@ -283,7 +289,7 @@ class BoundRouter:
             await asyncio.to_thread(self._tracer_provider.shutdown)  # exports the remaining spans
 
 
-@serve.ingress()  # without an app, because each replica builds one from its own methods
+@ingress
 class Router(BoundRouter, V2Methods):
     """The router as the ingress of its own application, for HTTP and gRPC too."""
 

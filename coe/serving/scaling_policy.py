@@ -11,7 +11,7 @@ from __future__ import annotations
 
 import math
 import warnings
-from collections.abc import Iterable, Mapping
+from collections.abc import Iterable, Mapping, Sequence
 from dataclasses import asdict
 from typing import TYPE_CHECKING, Any
 
@@ -25,13 +25,12 @@ from coe.router.scaling import Bounds, ReplicaPolicy, Sizing, replica_bounds, re
 from coe.serving.fleet_state import Observation, decide_in_fleet
 from coe.serving.reported_work import NO_SHORTAGE, OBTAINABLE, store_work, stored_work
 from coe.serving.takeover import Progress, takeover_of
+from coe.utils.capabilities import needs_autoscaling_for_stats
 
 if TYPE_CHECKING:
     from ray.serve.config import AutoscalingContext
 
     from coe.types import Placement, Plan, Scaling
-    from coe.utils.private_api import DeploymentID, TimeSeries
-
 ROUTER = balancing.ROUTER
 
 MODEL_WORK = "coe_full_batch_s:"
@@ -77,7 +76,7 @@ def _cascade_of(context: AutoscalingContext) -> str:
     return f"{application}/{prefix}" if prefix else application
 
 
-def _shortages(metrics: Mapping[str, Mapping[Any, TimeSeries]]) -> dict[str, float]:
+def _shortages(metrics: Mapping[str, Mapping[Any, Sequence[Any]]]) -> dict[str, float]:
     """Return the latest report of obtainable replicas for each deployment that has a shortage."""
     shortages = {}
     for name, by_router in metrics.items():
@@ -138,8 +137,8 @@ def _held_replicas(context: AutoscalingContext) -> int | None:
 
 
 def reach(
-    contexts: dict[DeploymentID, AutoscalingContext],
-) -> tuple[dict[DeploymentID, int], dict[DeploymentID, dict[str, Any]]]:
+    contexts: dict[Any, AutoscalingContext],
+) -> tuple[dict[Any, int], dict[Any, dict[str, Any]]]:
     """Decide for a whole application. The `serve.yaml` files of release 0.4.0 and earlier name this policy."""
     replicas = {}
     states = {}
@@ -149,7 +148,7 @@ def reach(
     return replicas, states
 
 
-def rate(sums: Iterable[TimeSeries], min_span_s: float = 0.0) -> float | None:
+def rate(sums: Iterable[Sequence[Any]], min_span_s: float = 0.0) -> float | None:
     """Return the increase per second of all routers' sums, or None if no router has reported twice."""
     rates = []
     for series in sums:
@@ -208,7 +207,8 @@ def member_options(
 def router_options(plan: Plan, scaling: Scaling | None, max_routers: int, build_id: str = "") -> dict[str, Any]:
     """Return the deployment options for the number of routers, which never falls below the plan's."""
     planned = plan.router.replicas
-    if scaling is None or (scaling.policy == "ongoing" and max_routers == planned):
+    may_be_fixed = max_routers == planned and not needs_autoscaling_for_stats()
+    if scaling is None or (scaling.policy == "ongoing" and may_be_fixed):
         return {"num_replicas": planned}
 
     policy = {"policy_function": ROUTER_POLICY, "policy_kwargs": {"build_id": build_id}}

@@ -2,6 +2,7 @@
 
 from __future__ import annotations
 
+import asyncio
 import logging
 from collections.abc import Mapping
 from functools import cached_property
@@ -13,12 +14,13 @@ from ray.serve.handle import DeploymentHandle
 from coe.cluster.deployment_names import name_conflict, prefix_of
 from coe.cluster.nodes import living
 from coe.router.balancing import ROUTER
-from coe.serving.cluster_reader import ClusterReader
+from coe.serving.cluster_reader import ClusterReader, PublicClusterReader
 from coe.serving.live_totals import Told
 from coe.serving.replica_discovery import Replicas
 from coe.serving.shared_totals import TotalsRequest
 from coe.serving.surroundings import ClusterView, ReplicaNodes
 from coe.serving.transport import Address
+from coe.utils import capabilities
 from coe.utils.private_api import unchecked_handle, with_configured_transport
 
 log = logging.getLogger("coe.router")
@@ -53,7 +55,8 @@ class ServeCluster(ClusterView):
 
     def new_reader(self) -> ClusterReader:
         """Return a source of nodes and pending replicas that has nothing cached."""
-        return ClusterReader(self.application, self.prefix)
+        reader_class = ClusterReader if capabilities.uses_private_apis() else PublicClusterReader
+        return reader_class(self.application, self.prefix)
 
     def new_handle(self, deployment: str) -> DeploymentHandle:
         """Return a handle to a deployment of this cascade."""
@@ -83,13 +86,21 @@ class ServeCluster(ClusterView):
     async def fetch_metrics(self) -> list[bytes]:
         """Return the metrics of all routers that respond in time, including this one."""
         try:
-            broadcast = self._routers.broadcast("own_metrics")
-            results = await broadcast.results_async(timeout_s=METRICS_TIMEOUT_S, return_exceptions=True)
+            results = await self._ask_all_routers("own_metrics", METRICS_TIMEOUT_S)
         except Exception as error:  # a router may have died with its node
             log.warning("cannot collect metrics from all routers: %s", error or type(error).__name__)
             return []
 
         return [result for result in results if isinstance(result, bytes)]
+
+    async def _ask_all_routers(self, method: str, timeout_s: float) -> list[object]:
+        if capabilities.BROADCAST.is_available:
+            broadcast = self._routers.broadcast(method)
+            return list(await broadcast.results_async(timeout_s=timeout_s, return_exceptions=True))
+
+        running = await asyncio.wait_for(asyncio.to_thread(self.running), timeout_s)
+        calls = (self.replicas.ask(ROUTER, router, method, timeout_s=timeout_s) for router in running[ROUTER])
+        return list(await asyncio.gather(*calls))
 
     @cached_property
     def _routers(self) -> DeploymentHandle:

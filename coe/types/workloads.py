@@ -188,6 +188,8 @@ class Workload(ExtendedModel):
         tokens: The distribution of LLM request lengths; the shares add up to 1.
         sites: The sites of the nodes and the network links between them, if there are several.
         payload: The size of a query, which takes router time and bandwidth. None for small queries.
+        http_path: How requests reach a router, which depends on the installed Ray. `direct` is the fastest; `asgi`
+            passes Ray Serve's request handling, and `python_proxy` also its Python proxy.
 
     >>> workload = coe.Workload(rate_per_s=150, latency_s=0.2, reference="large", max_accuracy_loss=0.01)
     >>> workload.latency_quantile
@@ -203,6 +205,7 @@ class Workload(ExtendedModel):
         "rejects_degraded",
         "budget",
         "budget_keeps_limit",
+        "http_path",
     )
     kind: Literal["workload"] = "workload"
     version: Literal[1] = 1
@@ -230,6 +233,7 @@ class Workload(ExtendedModel):
     tokens: tuple[TokenLengths, ...] = ()
     sites: Sites | None = None
     payload: Payload | None = None
+    http_path: Literal["direct", "asgi", "python_proxy"] = "direct"
 
     @property
     def claim(self) -> Literal["excess", "disagreement"]:

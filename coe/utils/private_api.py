@@ -1,11 +1,12 @@
 """Every use of Ray's and uvicorn's private APIs from outside Ray Serve's controller.
 
-A new release of either package may change these without notice. `pyproject.toml` therefore caps both packages at the
-newest tested versions, and `tests/utils/test_private_api.py` checks each use.
+A new release of either package may change these without notice, so `tests/utils/test_private_api.py` checks each use.
+On an untested version, callers take a public alternative (see `coe.utils.capabilities.uses_private_apis`). The few uses
+that have none are still attempted, and raise `Unavailable` if a name is gone.
 
 `coe.utils.private_controller` has the operations that run inside Ray Serve's controller.
 
-Names are imported on first access, because the gateway runs without Ray and importing Ray Serve takes seconds.
+Write `private_api.NAME` where a name is used. It is imported only then, so a missing one stops nothing else.
 """
 
 from __future__ import annotations
@@ -15,16 +16,19 @@ import gc
 import inspect
 import sys
 from collections.abc import Callable, Iterable
-from contextlib import AbstractContextManager
+from contextlib import AbstractContextManager, suppress
 from functools import wraps
 from importlib import import_module
-from typing import TYPE_CHECKING, Any
+from typing import TYPE_CHECKING, Any, TypeAlias
+
+from coe.errors import Unavailable
+from coe.utils.capabilities import forbids_private_apis, private_api_remedy, uses_private_apis
 
 if TYPE_CHECKING:
     from uvicorn.protocols.http.httptools_impl import HttpToolsProtocol as HttpToolsProtocol
 
-TESTED_VERSIONS = {"ray": ">=2.60,<2.62", "uvicorn": ">=0.26,<0.59"}
-"""The versions that `pyproject.toml` allows. `coe doctor` names any other; CONTRIBUTING.md explains the caps."""
+BuiltApplication: TypeAlias = Any
+"""The result of `build_app`."""
 
 PRIVATE_NAMES = {
     # Connecting to a cluster and starting one
@@ -47,13 +51,11 @@ PRIVATE_NAMES = {
     "internal_kv_get_gcs_client": "ray.experimental.internal_kv:internal_kv_get_gcs_client",
     "upload_package_if_needed": "ray._private.runtime_env.packaging:upload_package_if_needed",
     # Deploying one application without changing the others
-    "BuiltApplication": "ray.serve._private.build_app:BuiltApplication",
     "DeploymentVersion": "ray.serve._private.version:DeploymentVersion",
     "build_app": "ray.serve._private.build_app:build_app",
     "call_app_builder": "ray.serve._private.api:call_user_app_builder_with_args_if_necessary",
     "get_serve_client": "ray.serve.context:_get_global_client",
     "set_serve_client": "ray.serve.context:_set_global_client",
-    "serve_start": "ray.serve._private.api:serve_start",
     "DeploymentConfig": "ray.serve._private.config:DeploymentConfig",
     "deploy_args_to_deployment_info": "ray.serve._private.deploy_utils:deploy_args_to_deployment_info",
     "get_deploy_args": "ray.serve._private.deploy_utils:get_deploy_args",
@@ -65,15 +67,12 @@ PRIVATE_NAMES = {
     "ReplicaID": "ray.serve._private.common:ReplicaID",
     "RequestMetadata": "ray.serve._private.common:RequestMetadata",
     "SERVE_NAMESPACE": "ray.serve._private.constants:SERVE_NAMESPACE",
-    "TimeSeries": "ray.serve._private.common:TimeSeries",
     # Ray Serve's settings
-    "RAY_SERVE_ENABLE_DIRECT_INGRESS": "ray.serve._private.constants:RAY_SERVE_ENABLE_DIRECT_INGRESS",
     "RAY_SERVE_USE_GRPC_BY_DEFAULT": "ray.serve._private.constants:RAY_SERVE_USE_GRPC_BY_DEFAULT",
     # Replacing uvicorn's HTTP protocol
     "HTTP_PROTOCOLS": "uvicorn.config:HTTP_PROTOCOLS",
     "HttpToolsProtocol": "uvicorn.protocols.http.httptools_impl:HttpToolsProtocol",
     "ProxyHeadersMiddleware": "uvicorn.middleware.proxy_headers:ProxyHeadersMiddleware",
-    "STATUS_LINE": "uvicorn.protocols.http.httptools_impl:STATUS_LINE",
 }
 """The names that can be imported from this module, each with its source as ``module:attribute``."""
 
@@ -129,6 +128,7 @@ RAY_SETTINGS = (
     "RAY_ENABLE_WINDOWS_OR_OSX_CLUSTER",
     "RAY_GRACEFUL_SHUTDOWN_DRAIN_TIMEOUT_S",
     "RAY_SERVE_DIRECT_INGRESS_MIN_DRAINING_PERIOD_S",
+    "RAY_SERVE_ENABLE_DIRECT_INGRESS",
     "RAY_SERVE_ENABLE_HA_PROXY",
     "RAY_SERVE_FALLBACK_PROXY_GRPC_PORT",
     "RAY_SERVE_FALLBACK_PROXY_HTTP_PORT",
@@ -169,7 +169,26 @@ def __getattr__(name: str) -> Any:
         raise AttributeError(f"module {__name__!r} has no attribute {name!r}")
 
     module, _, attribute = PRIVATE_NAMES[name].partition(":")
-    return getattr(import_module(module), attribute)
+    if not forbids_private_apis():
+        with suppress(ImportError, AttributeError):
+            return getattr(import_module(module), attribute)
+
+    remedy = private_api_remedy(module.partition(".")[0])
+    raise Unavailable(f"this needs the private API {module}.{attribute}, which is not available; {remedy}")
+
+
+def _precaution(function: Callable[..., None]) -> Callable[..., None]:
+    """Mark a step that has no public alternative, but that most programs can do without on an untested Ray."""
+
+    @wraps(function)
+    def attempt(*args: Any) -> None:
+        if uses_private_apis():
+            function(*args)
+        elif not forbids_private_apis():
+            with suppress(Unavailable, AttributeError, TypeError):
+                function(*args)
+
+    return attempt
 
 
 def skip_node_step(method: str) -> AbstractContextManager[object]:
@@ -195,11 +214,17 @@ def rejects_connection(address: str, timeout_s: float) -> bool:
     return False
 
 
+def drain_node_has_timeout() -> bool:
+    """Return whether `GcsClient.drain_node` takes a `timeout`, which older versions do not."""
+    return "timeout" in inspect.signature(import_module("ray._raylet").InnerGcsClient.drain_node).parameters
+
+
 def serve_controller() -> Any:
     """Return the actor handle of Ray Serve's controller on the connected cluster."""
     return __getattr__("get_serve_client")()._controller
 
 
+@_precaution
 def forget_serve_client() -> None:
     """Drop the cached client of Ray Serve's controller. Call it after connecting to a cluster.
 
@@ -209,6 +234,7 @@ def forget_serve_client() -> None:
         __getattr__("set_serve_client")(None)
 
 
+@_precaution
 def stop_long_polls() -> None:
     """Stop this process's background polls of Ray Serve's controller. Call it before `ray.shutdown`.
 
@@ -231,7 +257,7 @@ def deployment_version(deployment: Any) -> Any:
 
 def with_version(deployment: Any, version: str) -> Any:
     """Return a copy of a deployment with a code version. Ray Serve restarts the replicas when that version changes."""
-    return deployment.options(version=version, _internal=True)
+    return deployment.options(version=version, _internal=True) if uses_private_apis() else deployment
 
 
 def max_replicas_per_node(deployment: Any) -> int | None:
@@ -282,6 +308,8 @@ def keep_versions(application: Any) -> None:
 
     Ray Serve otherwise assigns one hash of the config to all of them, so that any change restarts every replica.
     """
+    if not uses_private_apis():
+        return
 
     class FixedVersionConfig(__getattr__("DeploymentConfig")):  # type: ignore[misc]
         def __setattr__(self, name: str, value: Any) -> None:
@@ -320,6 +348,9 @@ def with_config_overrides(deployments: list[Any], entry: Any) -> list[Any]:
 
 def application_being_built() -> str | None:
     """Return the name of the config file's application that this call is building for Ray Serve, if any."""
+    if not uses_private_apis():
+        return None
+
     builder = ("ray.serve._private.application_state", "build_serve_application")
 
     frame = inspect.currentframe()
@@ -353,14 +384,18 @@ def call_around_serve_run(prepare: Callable[[Any], None], confirm: Callable[[Any
 
 def unchecked_handle(deployment: str, application: str) -> Any:
     """Return a `DeploymentHandle` without the blocking check that the deployment exists."""
-    return import_module("ray.serve").get_deployment_handle(deployment, application, _check_exists=False)
+    options = {"_check_exists": False} if uses_private_apis() else {}
+    return import_module("ray.serve").get_deployment_handle(deployment, application, **options)
 
 
 def with_configured_transport(handle: Any, **options: Any) -> Any:
     """Return a `DeploymentHandle` with these options that uses gRPC if this process's Ray Serve settings say so."""
+    if not uses_private_apis():
+        return handle
     return handle.options(_by_reference=not __getattr__("RAY_SERVE_USE_GRPC_BY_DEFAULT"), **options)
 
 
+@_precaution
 def route_in_separate_loop(handle: Any) -> None:
     """Make a `DeploymentHandle` usable from synchronous code, whatever Ray Serve's settings are."""
     # Ray Serve caches handles for as long as the process is connected, and each can be initialized only once.

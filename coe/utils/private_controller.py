@@ -4,6 +4,7 @@ Like `coe.utils.private_api`, this depends on Ray's internals, and `tests/utils/
 
 The controller runs a function between two steps of its control loop. These functions are nested, and use nothing from
 `coe`, so that they are pickled by value: the head node may have another release of `coe`, or none. All calls block.
+None of them runs on an untested Ray.
 """
 
 from __future__ import annotations
@@ -13,7 +14,9 @@ from collections.abc import Callable, Collection, Mapping
 from importlib import import_module
 from typing import Any, NamedTuple, TypeVar
 
+from coe.errors import Unavailable
 from coe.utils import private_api
+from coe.utils.capabilities import private_api_remedy, uses_private_apis
 
 TIMEOUT_S = 30.0
 HANDOVER_S = 3.0
@@ -32,6 +35,9 @@ class LeavingNodes(NamedTuple):
 
 
 def _call(function: Callable[[Any], Result]) -> Result:
+    if not uses_private_apis():
+        raise Unavailable(f"this needs private APIs of Ray Serve's controller; {private_api_remedy('ray')}")
+
     reference = private_api.serve_controller().__ray_call__.remote(function)
     result: Result = import_module("ray").get(reference, timeout=TIMEOUT_S)
     return result
@@ -178,7 +184,7 @@ def deployment_statuses(application: str) -> dict[str, str]:
         return {
             key.name: state.curr_status_info.status.value
             for key, state in states.items()
-            if key.app_name == application and not state.deleting
+            if key.app_name == application and not state._target_state.deleting
         }
 
     return _call(read)

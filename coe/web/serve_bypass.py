@@ -8,12 +8,13 @@ from __future__ import annotations
 import asyncio
 import logging
 import os
+from functools import cached_property
 from typing import ClassVar, Protocol
 
 from starlette.requests import ClientDisconnect
 from starlette.types import ASGIApp, Receive, Scope, Send
 
-from coe.utils.private_api import ProxyHeadersMiddleware
+from coe.utils import private_api
 from coe.web.request_context import SERVE_SENDS_ID
 from coe.web.web_server import TRUSTED_ENV, BufferedProtocol
 
@@ -46,11 +47,17 @@ class ServeBypass:
         trusted_proxies = os.environ.get(TRUSTED_ENV, "")
         self._routes = None if trusted_proxies else routes
         self._app = app
-        self._app_with_proxy_headers = ProxyHeadersMiddleware(app, trusted_proxies)  # as uvicorn would wrap it
+        self._trusted_proxies = trusted_proxies
 
         self._root_path = ""
         self._url_prefix = b""
         self._loop: asyncio.AbstractEventLoop | None = None
+
+    @cached_property
+    def _app_with_proxy_headers(self) -> ASGIApp:
+        """The application as uvicorn would wrap it."""
+        app: ASGIApp = private_api.ProxyHeadersMiddleware(self._app, self._trusted_proxies)
+        return app
 
     async def __call__(self, scope: Scope, receive: Receive, send: Send) -> None:
         """Handle a request that came through Serve, and record where the application is mounted."""
@@ -66,6 +73,9 @@ class ServeBypass:
             scope.setdefault("state", {})[SERVE_SENDS_ID] = True
 
         await self._app(scope, receive, send)
+
+    def add_exception_handler(self, *_: object) -> None:
+        """Ignore Serve's handlers for the errors of handles. Older versions add them to every application."""
 
     def accepts(self, url: bytes, loop: asyncio.AbstractEventLoop) -> bool:
         """Return whether a request for this URL, on this event loop, can bypass Serve."""
@@ -90,6 +100,7 @@ class ServeProtocol(BufferedProtocol):
         bypass: The bypass of this process's application; None sends all requests through Serve.
     """
 
+    relies_on = ("uvicorn", "ray")
     bypass: ClassVar[ServeBypass | None] = None
 
     def connection_made(self, transport: asyncio.Transport) -> None:  # type: ignore[override]

@@ -9,9 +9,15 @@ from __future__ import annotations
 import asyncio
 import gc
 import os
-from typing import Any
+from typing import TYPE_CHECKING, Any, ClassVar
 
-from coe.utils.private_api import HttpToolsProtocol, set_default_http_protocol
+from coe.utils.capabilities import uses_private_apis
+from coe.utils.private_api import set_default_http_protocol
+
+if TYPE_CHECKING or uses_private_apis("uvicorn"):
+    from coe.utils.private_api import HttpToolsProtocol
+else:
+    HttpToolsProtocol = asyncio.Protocol  # `tune_web_server` then installs no subclass
 
 ALLOCATIONS = 20_000
 """New objects between two collections of the youngest generation; more than a few hundred requests in flight need."""
@@ -54,6 +60,9 @@ BODY_IS_WHOLE = "body_is_whole"
 class BufferedProtocol(HttpToolsProtocol):
     """uvicorn's own protocol over a `BufferedTransport`."""
 
+    relies_on: ClassVar[tuple[str, ...]] = ("uvicorn",)
+    """The packages whose internals the protocol depends on."""
+
     def connection_made(self, transport: asyncio.Transport) -> None:  # type: ignore[override]
         """asyncio: a client has connected."""
         super().connection_made(BufferedTransport(transport, self.loop))  # type: ignore[arg-type]
@@ -78,5 +87,6 @@ def tune_web_server(protocol: type[BufferedProtocol] = BufferedProtocol) -> None
     ones. With 128 clients that took a tenth of the router's processor time.
     """
     os.environ.setdefault(TRUSTED_ENV, "")
-    set_default_http_protocol(protocol)
+    if all(map(uses_private_apis, protocol.relies_on)):
+        set_default_http_protocol(protocol)
     gc.set_threshold(ALLOCATIONS, *gc.get_threshold()[1:])

@@ -82,12 +82,8 @@ def test_each_project_finds_its_own_plan_and_replaces_only_its_own_replicas():
 
 @pytest.mark.parametrize(("prefix", "own", "foreign"), [("", "a", "b"), ("spam~", "b", "a")])
 def test_a_cascade_is_not_billed_for_the_nodes_of_the_other(monkeypatch, prefix, own, foreign):
-    class Client:
-        def get_serve_details(self):
-            return {"applications": {"mine": DETAILS}}
-
-    monkeypatch.setattr(cluster_reader, "get_serve_client", Client)
-    monkeypatch.setattr(cluster_reader, "available_resources_per_node", dict)
+    monkeypatch.setattr(cluster_reader, "application_details", lambda: {"mine": DETAILS})
+    monkeypatch.setattr(cluster_reader.ClusterReader, "_read_free_resources", lambda _: {})
     monkeypatch.setattr(cluster_reader, "read_autoscaler", lambda: None)
     snapshot = cluster_reader.ClusterReader("mine", prefix)._read_usage(())
 

@@ -52,7 +52,7 @@ def test_a_machine_that_is_no_part_of_the_cluster(monkeypatch: pytest.MonkeyPatc
     )
     nodes = {_Id("a"): alive, _Id("b"): dead}
     for here, is_refused in (({"b"}, True), (set(), True), ({"a"}, False)):
-        monkeypatch.setattr(connection, "find_node_ids", lambda here=here: here)
+        monkeypatch.setattr("ray._private.services.find_node_ids", lambda here=here: here)
         if is_refused:
             with pytest.raises(
                 Unavailable, match=r"not part of the Ray cluster at x:1.* run coe on one of them \(10.0.0.1\)"

@@ -2,8 +2,6 @@
 
 from __future__ import annotations
 
-from types import SimpleNamespace
-
 import pytest
 from ray.core.generated.autoscaler_pb2 import GetClusterStatusReply
 
@@ -87,12 +85,11 @@ def test_coe_up_gives_up_on_a_model_for_which_no_group_has_a_node(nodes, gives_u
     replicas += [{"replica_id": "old", "state": "RUNNING", "node_id": node} for node in nodes]
     config = {"ray_actor_options": {"label_selector": {NODE_TYPE_LABEL: LARGE}}}
     application = {"deployments": {f"large@{LARGE}": {"deployment_config": config, "replicas": replicas}}}
-    client = SimpleNamespace(get_serve_details=lambda: {"applications": {"shop": application}})
     autoscaler = AutoscalerState(infeasible=({NODE_TYPE_LABEL: frozenset([LARGE])},))
 
     monkeypatch.setattr(pending_replicas, "CHECK_INTERVAL_S", 0.0)
     monkeypatch.setattr(pending_replicas.ray, "is_initialized", lambda: True)
-    monkeypatch.setattr(pending_replicas, "get_serve_client", lambda: client)
+    monkeypatch.setattr(pending_replicas, "application_details", lambda: {"shop": application})
     monkeypatch.setattr(pending_replicas, "read_autoscaler", lambda: autoscaler)
     notes = []
     pending = pending_replicas.PendingReplicas("shop", notes.append)

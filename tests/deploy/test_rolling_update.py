@@ -32,6 +32,7 @@ from coe.gateway.config import GatewayConfig, serve_entry
 from coe.project.gateway.config import gateway_config
 from coe.serving.scaling_policy import ROUTER
 from coe.types import Access, Plan, Scaling
+from coe.utils import capabilities
 from coe.utils.private_api import autoscaling_config
 from tests.project.gateway_case import project
 from tests.support.fleet_case import aws_plan
@@ -126,6 +127,17 @@ def test_another_load_restarts_nothing():
 
     assert restarted(ray, version(busier())) == [set()]
     assert ray.notes == []
+
+
+def test_a_ray_without_surge_restarts_one_model_at_a_time_and_announces_it(monkeypatch):
+    monkeypatch.setitem(vars(capabilities.SURGE), "is_available", False)
+    ray = running(version(), t4=2, a10g=4)
+
+    steps = restarted(ray, version(changed=(VOTER, LARGE, ROUTER)))
+
+    assert steps == [{LARGE}, {VOTER}, {ROUTER}, set()]
+    assert [note.split()[0] for note in ray.notes] == ["restarting"] * 3
+    assert (ray.fewest[LARGE], ray.fewest[VOTER]) == (1, 0)
 
 
 def test_without_room_models_restart_one_after_the_other_and_the_router_not_at_all():

@@ -20,7 +20,7 @@ def test_a_failed_start_is_diagnosed_instead_of_repeated(monkeypatch: pytest.Mon
         if error is not None:
             raise error
 
-    monkeypatch.setattr(applications, "serve_start", start)
+    monkeypatch.setattr(applications.serve, "start", start)
     monkeypatch.setattr(applications, "recover_from_failed_start", diagnosed.append)
     start_serve(serve_config(aws_plan(), ledger_dir=None, port=8123))
 

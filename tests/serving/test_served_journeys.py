@@ -183,7 +183,7 @@ def test_the_builder_needs_tokens_if_the_proxy_calls_routers_on_other_machines(p
     with project_on_cluster(EDITED_JOURNEY, ports, tmp_path) as project:
 
         def build(*, has_direct_ingress):
-            monkeypatch.setattr("coe.deploy.service.RAY_SERVE_ENABLE_DIRECT_INGRESS", has_direct_ingress)
+            monkeypatch.setattr("coe.deploy.service.has_direct_ingress", lambda: has_direct_ingress)
             kind = kind_of(coe.open(project.folder))
             with kind.deploying(is_local=False, needs_nodes=True, is_config=False, notify=print) as deployment:
                 return deployment.blueprint

@@ -18,6 +18,7 @@ TEST_FILES = {
     "test-kubernetes": ("tests/deploy/on_kubernetes.py", ""),
     "test-focus": ("tests/project/with_focus_validator.py", ""),
     "test-upgrade": (".ci/upgrade/*.py", ""),
+    "test-rays": ("tests/serving/on_any_ray.py", ""),
     "test-newest": ("tests/*.py", r"(from|import) ray\b|mark\.serving|fleet_cluster|ray_session"),
     "test-deferred": ("tests/*.py", r"mark\.(slow|serving|network|system)\b|\bstarter\b|ray_session"),
     "test-long": ("tests/*.py", r"mark\.long\b"),

@@ -17,10 +17,10 @@ from pathlib import Path
 
 import httpx
 import psutil
-from packaging.version import Version
 
 from coe.cluster.labels import CPU_SHARE_ENV
-from coe.deploy.local_cluster import OBJECT_STORE_BYTES, free_port
+from coe.deploy.local_cluster import OBJECT_STORE_BYTES, WORKER_NODE_ENV, free_port
+from coe.utils.capabilities import has_tokens_by_default
 
 BIN = Path(sys.executable).parent
 TIMEOUT_S = 600
@@ -32,6 +32,12 @@ BUSY_MACHINE = {
     "RAY_SERVE_PROXY_HEALTH_CHECK_TIMEOUT_S": "60",
 }
 """Without these, other tests starve Ray's workers, and Ray Serve replaces a proxy that is a few seconds late."""
+LEAN = WORKER_NODE_ENV | {
+    "RAY_enable_metrics_collection": "0",
+    "RAY_SERVE_CONTROL_LOOP_INTERVAL_S": "0.5",
+    "REPORTER_UPDATE_INTERVAL_MS": "600000",
+}
+"""Settings that save most of an idle cluster's CPU time."""
 START_NODE = (
     *("ray", "start", f"--object-store-memory={OBJECT_STORE_BYTES}", "--dashboard-agent-listen-port=0"),
     *("--min-worker-port=0", "--max-worker-port=0"),  # nodes on one machine would compete for the usual ones
@@ -70,15 +76,20 @@ class StockCluster:
                 return found
             time.sleep(0.5)
 
+    def gpu_types(self) -> dict[str, str | None]:
+        """Return each node's GPU type, by its ID."""
+        nodes = self._serve_api("GET", "v0/nodes").json()["data"]["result"]["result"]
+        return {node["node_id"]: node["labels"].get("ray.io/accelerator-type") for node in nodes}
+
     def shut_down_serve(self) -> None:
         """Delete all applications, as `serve shutdown` does."""
         self._serve_api("DELETE")
 
-    def _serve_api(self, method: str) -> httpx.Response:
+    def _serve_api(self, method: str, path: str = "serve/applications/") -> httpx.Response:
         """The request behind a `serve` command, which itself takes seconds of CPU time to start."""
         token = Path(self.environment["HOME"], ".ray/auth_token")
         headers = {"authorization": f"Bearer {token.read_text().strip()}"} if token.exists() else {}
-        url = f"{self.environment['RAY_DASHBOARD_ADDRESS']}/api/serve/applications/"
+        url = f"{self.environment['RAY_DASHBOARD_ADDRESS']}/api/{path}"
         return httpx.request(method, url, headers=headers, **HTTP_OPTIONS).raise_for_status()
 
 
@@ -100,7 +111,7 @@ def stock_cluster(
     inherited = {name: value for name, value in os.environ.items() if not name.startswith("RAY_")}
     cluster = StockCluster(inherited | own)
     try:
-        if Version(metadata.version("ray")) >= Version("2.61"):  # no head starts without a token
+        if has_tokens_by_default(metadata.version("ray")):  # no head starts without a token
             cluster.output("ray", "get-auth-token", "--generate")
         ports = [f"--port={port}", f"--dashboard-port={dashboard}", f"--ray-client-server-port={free_port()}"]
         cluster.output(*START_NODE, "--head", "--num-cpus=2", *ports, *head_options)

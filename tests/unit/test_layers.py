@@ -51,7 +51,7 @@ IMPORTS = {
     "classifier": "errors types storage data cost cascade members students profiling project",
     "cli": "errors utils types releases storage data web ledger cost cascade planner router report gateway.routes "
     "simulator scheduler servers.planning methods members profiling serving gateway deploy project",
-    "serve": "errors serving deploy project cli",
+    "serve": "errors utils serving deploy project cli",
     "__main__": "cli",
 }
 """Package -> the packages that it may import. Each names only packages above it, so there are no circles."""

@@ -1,4 +1,4 @@
-"""`coe/utils/private_api.py` lists every use of Ray's and uvicorn's private APIs, and the packages' caps agree."""
+"""`coe/utils/private_api.py` lists every use of Ray's and uvicorn's private APIs, and none is needed at import."""
 
 from __future__ import annotations
 
@@ -15,6 +15,7 @@ from packaging.specifiers import SpecifierSet
 from packaging.version import Version
 
 from coe.utils import private_api as api
+from coe.utils.capabilities import TESTED_VERSIONS
 
 ROOT = Path(__file__).parents[2]
 
@@ -33,7 +34,7 @@ PUBLIC_MODULES = {
     "uvicorn",
 }
 DOCUMENTED_SETTINGS = re.compile(
-    r"RAY_(ADDRESS|AUTH_\w*|REDIS_ADDRESS|TMPDIR|USAGE_STATS_ENABLED|USE_TLS)"
+    r"RAY_(ADDRESS|AUTH_\w*|REDIS_ADDRESS|RUNTIME_ENV_IGNORE_GITIGNORE|TMPDIR|USAGE_STATS_ENABLED|USE_TLS)"
     r"|RAY_SERVE_(HAPROXY_BINARY_PATH|USE_GRPC_BY_DEFAULT)"
 )
 STANDARD_LIBRARY = {"_asdict", "_exit", "_fields", "_replace"}
@@ -46,10 +47,11 @@ def sources():
     """Return the text of every module that mentions Ray or uvicorn, by path."""
     paths = [*ROOT.glob("coe/**/*.py"), *ROOT.glob("deployments/*.py"), *ROOT.glob("deployments/*/*.py")]
     texts = {path.relative_to(ROOT).as_posix(): path.read_text(encoding="utf-8") for path in paths}
+    del texts["coe/utils/capabilities.py"]
     del texts["coe/utils/private_api.py"]
     del texts["coe/utils/private_controller.py"]
 
-    mention = re.compile(r"(import|from) (ray|uvicorn)\b|\"(ray|uvicorn)\.|private_api|RAY_")
+    mention = re.compile(r"(import|from) (ray|uvicorn)\b|\"(ray|uvicorn)\.|private_api|RAY_|ServeProtocol")
     return {path: text for path, text in texts.items() if mention.search(text)}
 
 
@@ -170,13 +172,32 @@ def test_our_protocols_use_exactly_the_listed_parts_of_uvicorns():
     ("file", "package"),
     [("pyproject.toml", "ray"), ("pyproject.toml", "uvicorn"), ("deployments/gateway/pyproject.toml", "uvicorn")],
 )
-def test_a_package_is_capped_at_the_newest_tested_minor_version(file, package):
+def test_a_package_is_allowed_from_the_oldest_tested_version_on(file, package):
     dependencies = tomllib.loads((ROOT / file).read_text(encoding="utf-8"))["project"]["dependencies"]
     (allowed,) = [need.specifier for need in map(Requirement, dependencies) if need.name == package]
     pins = (ROOT / ".ci" / "newest.txt").read_text(encoding="utf-8")
     (pin,) = re.findall(rf"^{package}==(\S+)", pins, flags=re.MULTILINE)
-    newest = Version(pin)
+    oldest, newest = TESTED_VERSIONS[package]
 
-    assert allowed == SpecifierSet(api.TESTED_VERSIONS[package])
-    assert newest in allowed
-    assert f"{newest.major}.{newest.minor + 1}" not in allowed
+    assert allowed == SpecifierSet(f">={oldest}")
+    assert pin.startswith(f"{newest}.")
+
+
+def test_the_release_tests_cover_every_tested_minor_version_of_ray():
+    (line,) = re.findall(r"^RAYS := (.+)", (ROOT / ".ci/tests.mk").read_text(encoding="utf-8"), flags=re.MULTILINE)
+    oldest, newest = map(Version, TESTED_VERSIONS["ray"])
+
+    assert [Version(pin).minor for pin in line.split()] == list(range(oldest.minor, newest.minor + 1))
+
+
+def test_no_module_needs_a_private_name_to_be_imported():
+    imports = {
+        (path, alias.name)
+        for path, text in sources().items()
+        for node in ast.parse(text).body
+        if isinstance(node, ast.ImportFrom) and node.module == api.__name__
+        for alias in node.names
+    }
+
+    assert imports
+    assert {(path, name) for path, name in imports if name in api.PRIVATE_NAMES} == set()

@@ -99,21 +99,12 @@ def check_replica_id(replica_id):
     assert name.endswith("shop#model#r1")
 
 
-def check_time_series(series):
-    (point,) = series.__args__
-    has("timestamp", "value")(point)
-
-
 def check_deployment_config(config):
     assert {"version", "autoscaling_config"} <= config.model_fields.keys()
 
 
 def check_default_protocol(protocols):
     assert isinstance(protocols["auto"], str)
-
-
-def check_status_lines(lines):
-    assert lines[200] == b"HTTP/1.1 200 OK\r\n"
 
 
 NAME_CHECKS = {
@@ -132,13 +123,11 @@ NAME_CHECKS = {
     "get_uri_for_directory": accepts("folder", include_gitignore=False),
     "internal_kv_get_gcs_client": accepts(),
     "upload_package_if_needed": accepts("uri", "base", "folder", include_gitignore=False),
-    "BuiltApplication": has("name", "deployments"),
     "DeploymentVersion": has("requires_actor_restart"),
     "build_app": accepts("application", name="shop", route_prefix="/", logging_config=None),
     "call_app_builder": accepts("builder", {}),
     "get_serve_client": accepts(raise_if_no_controller_running=False),
     "set_serve_client": accepts(None),
-    "serve_start": accepts(http_options=None, grpc_options=None, proxy_location=None),
     "DeploymentConfig": check_deployment_config,
     "deploy_args_to_deployment_info": accepts("name", b"deployment", b"replica", "job", app_name="shop"),
     "get_deploy_args": accepts("name", "replica config", deployment_config=None, version="1"),
@@ -149,13 +138,10 @@ NAME_CHECKS = {
     "ReplicaID": check_replica_id,
     "RequestMetadata": accepts("request", "internal request", call_method="ask", app_name="shop"),
     "SERVE_NAMESPACE": is_a(str),
-    "TimeSeries": check_time_series,
-    "RAY_SERVE_ENABLE_DIRECT_INGRESS": is_a(bool),
     "RAY_SERVE_USE_GRPC_BY_DEFAULT": is_a(bool),
     "HTTP_PROTOCOLS": check_default_protocol,
     "HttpToolsProtocol": is_a(type),
     "ProxyHeadersMiddleware": accepts("application", "trusted hosts"),
-    "STATUS_LINE": check_status_lines,
 }
 
 MEMBER_CHECKS = {
@@ -200,8 +186,10 @@ def test_a_member_of_a_private_class_has_the_form_that_we_use(owner, name):
         ("ray.serve._private.application_state:StatusOverview", has("app_status", "deployment_statuses")),
         ("ray.serve._private.replica:ReplicaActor.handle_request", accepts("self", b"metadata", "argument")),
         ("ray.serve._private.proxy:ProxyActorInterface.ready", accepts("self")),
+        ("ray.serve._private.build_app:BuiltApplication", has("name", "deployments")),
+        ("ray.serve._private.common:TimeStampedValue", has("timestamp", "value")),
     ],
-    ids=["long poll update", "application status", "call to one replica", "proxy"],
+    ids=["long poll update", "application status", "call to one replica", "proxy", "built application", "metric"],
 )
 def test_an_object_that_serve_returns_has_the_form_that_we_use(source, check):
     check(pkgutil.resolve_name(source))
@@ -354,9 +342,10 @@ def test_serve_run_has_the_parameters_that_the_builder_reads():
         ("deployment_scheduler:DeploymentScheduler", "_compacting_node _fail_compaction"),
         ("deployment_scheduler:CompactingNodeInfo", "target_node_id"),
         ("deployment_state:DeploymentStateManager", "_deployment_states _deployment_scheduler get_deployment"),
-        ("deployment_state:DeploymentState", "_replicas target_version target_num_replicas stop_replicas deleting"),
+        ("deployment_state:DeploymentState", "_replicas target_version target_num_replicas stop_replicas"),
         ("deployment_state:DeploymentState", "migrate_replicas_on_draining_nodes get_running_replica_ids"),
-        ("deployment_state:DeploymentState", "curr_status_info"),
+        ("deployment_state:DeploymentState", "curr_status_info _target_state"),
+        ("deployment_state:DeploymentTargetState", "deleting"),
         ("deployment_state:DeploymentReplica", "actor_details version actor_node_id replica_id"),
         ("version:DeploymentVersion", "requires_actor_restart ray_actor_options max_replicas_per_node"),
         ("application_state:ApplicationStateManager", "_application_states get_external_scaler_enabled"),

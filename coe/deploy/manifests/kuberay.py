@@ -23,7 +23,7 @@ from coe.cluster.labels import node_cpus, node_labels
 from coe.cluster.replica_memory import MEMORY_LABEL, declared_bytes
 from coe.cost.mig import mig_profile
 from coe.cost.node_room import usable_gib
-from coe.deploy.image import container_image
+from coe.deploy.image import container_image, for_installed_ray
 from coe.deploy.manifests import Fields, InvalidSetting, provider_names, without_none
 from coe.deploy.manifests.mesh import FixedPorts
 from coe.deploy.manifests.node_selection import node_selection
@@ -32,6 +32,7 @@ from coe.deploy.manifests.pod_settings import (
     LEDGER_MOUNT,
     RAY_GROUP,
     RAY_HOME,
+    SERVICE_LABEL,
     api_keys_secret,
     hub_secret,
     ledger_claim,
@@ -58,6 +59,7 @@ from coe.storage.files import to_yaml
 from coe.types import Access, Offer, Plan, Scaling
 from coe.types.billing import cost_tags
 from coe.types.servers import AnyPlan
+from coe.utils import capabilities
 
 KUBERAY = "1.5.1"
 """The oldest KubeRay whose custom resource has all these fields."""
@@ -125,7 +127,7 @@ def ray_service(plan: AnyPlan, serve: dict[str, Any], setup: ClusterSetup) -> Fi
         "rayStartParams": _start_params(plan, groups[0].offer, setup, is_head=True),
         "template": _pod(plan, groups[0], setup, ports, is_head=True, secret=secret, has_sidecar=is_autoscaled),
     }
-    serve_config = to_yaml({**serve, **_in_a_pod(serve)})
+    serve_config = to_yaml(for_installed_ray({**serve, **_in_a_pod(serve)}))
     head["template"]["metadata"]["labels"][REVISION_LABEL] = _revision(serve_config, groups)
 
     workers = [
@@ -345,7 +347,7 @@ def _pod(
         "volumes": volumes or None,
         "securityContext": {"fsGroup": RAY_GROUP, "fsGroupChangePolicy": "OnRootMismatch"} if claim else None,
         "terminationGracePeriodSeconds": grace_s,
-        **node_selection(offer, is_auto_mode=setup.kubernetes.eks_auto_mode),
+        **node_selection(offer, {SERVICE_LABEL: cluster_name(plan)}, is_auto_mode=setup.kubernetes.eks_auto_mode),
     }
     metadata = {
         "labels": {**pod_selector(plan), **cost_tags(plan.name, setup.tags)},
@@ -356,7 +358,7 @@ def _pod(
 
 def _environment(plan: AnyPlan, setup: ClusterSetup, grace_s: int | None, *, is_head: bool) -> list[Fields]:
     variables = environment(plan, is_head=is_head)
-    if grace_s is not None:
+    if grace_s is not None and capabilities.DRAIN_ON_SIGTERM.is_available:
         variables[DRAIN_ENV] = str(grace_s - SHUTDOWN_S)
     if setup.kubernetes.fixed_ports:
         variables |= FixedPorts.of(plan, setup).environment()

@@ -8,6 +8,7 @@ from typing import Any
 from coe.cluster.labels import NODE_TYPE_LABEL
 from coe.cost.accelerators import is_slice
 from coe.cost.mig import mig_profile
+from coe.cost.network import zone_advice
 from coe.deploy.image import own_image
 from coe.deploy.manifests import provider_names
 from coe.deploy.manifests.kuberay import (
@@ -82,6 +83,8 @@ def _node_notes(plan: AnyPlan, serve: dict[str, Any], setup: ClusterSetup) -> It
             "Ray adds and removes pods; to save rent, their node pools must autoscale too "
             "(Karpenter or the Cluster Autoscaler)"
         )
+    if isinstance(plan, Plan) and (advice := zone_advice(plan)):
+        yield f"pods prefer one zone, but only node pools in one zone ensure it. {advice}"
     if GRPC in service_ports(serve):
         yield f"KubeRay releases before March 2026 do not expose {GRPC}; with those, add a Service for that port"
 

@@ -10,8 +10,6 @@ import shlex
 from collections.abc import Sequence
 from dataclasses import replace
 
-from packaging.version import Version
-
 from coe.cluster.labels import accelerator_resource, node_cpus, node_labels
 from coe.cluster.replica_memory import MEMORY_LABEL, declared_bytes
 from coe.deploy.hub_token import TOKEN_THERE
@@ -31,11 +29,10 @@ from coe.errors import InvalidInput, Problem
 from coe.types import Offer
 from coe.types.billing import DISK_GB, cost_tags, google_label
 from coe.types.servers import AnyPlan
+from coe.utils import capabilities
 
 AUTH_TOKEN = "~/.ray/auth_token"
 """Where Ray looks for the token that lets a client run code on the cluster, on every machine."""
-SHIPS_TOKEN = Version("2.61")
-"""From this version on `ray up` itself makes a token where there is none, and brings it to every node."""
 
 AWS_TAGGED = ("instance", "volume", "network-interface")
 """The parts of a machine that AWS bills separately; a public address is billed to its interface."""
@@ -153,7 +150,7 @@ def watch_spot_notice(cloud: str, metadata_url: str, ray_address: str) -> str:
 
 def needs_token(setup: ClusterSetup) -> bool:
     """True where the file has to name the token's file, which must be there before `ray up`."""
-    return Version(setup.ray_version) < SHIPS_TOKEN
+    return not capabilities.has_tokens_by_default(setup.ray_version)
 
 
 def _agreed(values: Sequence[str], groups: Sequence[NodeGroup], key: str, known: tuple[str, ...] | None) -> str:

@@ -1,4 +1,4 @@
-"""The rules that bind a pod to the Kubernetes nodes of its offer: instance type, market and taints."""
+"""The rules that bind a pod to the Kubernetes nodes of its offer: instance type, market, zone and taints."""
 
 from __future__ import annotations
 
@@ -8,6 +8,7 @@ from coe.deploy.manifests import Fields, provider_names, without_none
 from coe.types import Offer
 
 INSTANCE_LABEL = "node.kubernetes.io/instance-type"
+ZONE_LABEL = "topology.kubernetes.io/zone"
 OS_LABEL = "kubernetes.io/os"
 """The kubelet sets it on every node."""
 GKE_ACCELERATOR_LABEL = "cloud.google.com/gke-accelerator"
@@ -25,11 +26,11 @@ AKS_GPU_TAINT = {"key": "sku", "operator": "Equal", "value": "gpu"}
 """The taint that Azure's documentation puts on GPU node pools."""
 
 
-def node_selection(offer: Offer, *, is_auto_mode: bool = False) -> Fields:
-    """Return the fields of a pod's spec that select its node."""
+def node_selection(offer: Offer, service_labels: dict[str, str], *, is_auto_mode: bool = False) -> Fields:
+    """Return the fields of a pod's spec that select its node. All pods of the service have `service_labels`."""
     fields = {
         "nodeSelector": _selector(offer),
-        "affinity": _affinity(offer, is_auto_mode=is_auto_mode),
+        "affinity": (_affinity(offer, is_auto_mode=is_auto_mode) or {}) | _zone_affinity(service_labels),
         "tolerations": tolerations(offer) or None,
     }
     return without_none(fields)
@@ -91,6 +92,14 @@ def _affinity(offer: Offer, *, is_auto_mode: bool) -> Fields | None:
 
     selector = {"nodeSelectorTerms": [{"matchExpressions": term} for term in terms]}
     return {"nodeAffinity": {"requiredDuringSchedulingIgnoredDuringExecution": selector}}
+
+
+def _zone_affinity(labels: dict[str, str]) -> Fields:
+    """Return a preference for the zone of the pods with these labels. It is no requirement, as GPUs may run out."""
+    term = {"topologyKey": ZONE_LABEL, "labelSelector": {"matchLabels": labels}}
+    return {
+        "podAffinity": {"preferredDuringSchedulingIgnoredDuringExecution": [{"weight": 100, "podAffinityTerm": term}]}
+    }
 
 
 def _has_label(key: str, value: str) -> Fields:

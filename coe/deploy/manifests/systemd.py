@@ -12,6 +12,7 @@ from pathlib import Path
 
 from coe.cluster.labels import NODE_TYPE_LABEL
 from coe.deploy.node_groups import ClusterSetup, cluster_name, environment, node_groups
+from coe.types import Plan
 from coe.types.servers import AnyPlan
 
 HEAD_UNIT = "ray-head.service"
@@ -21,6 +22,16 @@ PORT = 6379
 OWN_SETTINGS = "/etc/coe/ray"
 """A file with settings of one machine, and the password of the Redis where it wants one."""
 ADAPT = "# Adjust User and the path of ray if they differ on the target node. Then, on"
+LINK_OUTAGE = "Ray exits on a node whose link was down for about a minute"
+SUPERVISE = f"run it under {WORKER_UNIT} from `coe plan --write`, which makes the node rejoin"
+
+
+def remote_node_types(plan: Plan) -> list[str]:
+    """Return the instance types that reach the head node over a link between sites."""
+    sites = plan.workload.sites
+    if sites is None:
+        return []
+    return [nodes.node_type for nodes in plan.nodes if plan.offer(nodes.node_type).site not in ("", sites.ingress)]
 
 
 def head_unit(plan: AnyPlan, setup: ClusterSetup) -> str:

@@ -11,16 +11,17 @@ import asyncio
 import math
 import time
 from functools import lru_cache
+from http.client import responses
 from typing import ClassVar
 
 from coe.serving.http.direct_routes import DirectRequest, DirectRoutes
 from coe.serving.http.request_codecs import Reply
-from coe.utils.private_api import STATUS_LINE
 from coe.web.serve_bypass import ServeProtocol
 from coe.web.web_server import BODY_S
 
 MAX_HEAD_BYTES = 4096
 _END_OF_HEAD = b"\r\n\r\n"
+_STATUS_LINES = {status: f"HTTP/1.1 {status} {responses.get(status, '')}\r\n".encode() for status in range(100, 600)}
 
 
 class DirectProtocol(ServeProtocol):
@@ -78,7 +79,7 @@ class DirectProtocol(ServeProtocol):
 
         # An error can be sent while the previous response is still buffered, and must not overtake it.
         transport = self._unbuffered_transport if status == 200 else self.transport
-        transport.write(b"".join((STATUS_LINE[status], default_headers, headers, end_of_head, body)))
+        transport.write(b"".join((_STATUS_LINES[status], default_headers, headers, end_of_head, body)))
 
     def finish_request(self) -> None:
         """Move on to the next request, after the current one has been read and answered."""

@@ -11,7 +11,7 @@ from dataclasses import replace
 
 from coe.cost.capacity import TOKENIZE_S_PER_CHAR, items_per_query
 from coe.cost.machines import bandwidth_gbit_per_s
-from coe.cost.network import BYTES_PER_GBIT, router_traffic
+from coe.cost.network import BYTES_PER_GBIT, router_traffic, zone_advice
 from coe.errors import CoeError
 from coe.project.classifiers.stages.payloads import SMALL_BYTES
 from coe.scheduler.effort import Effort
@@ -45,7 +45,8 @@ def bottleneck_notes(plan: Plan, request: PlanRequest) -> Iterator[Note]:
     if plan.pool.token_limits and payload.request_bytes <= SMALL_BYTES:
         return
 
-    yield Note("request_size", f"Planned for {_describe_requests(plan, payload)}. See `service.request_format`.")
+    size = f"Planned for {_describe_requests(plan, payload)}. See `service.request_format`."
+    yield Note("request_size", f"{size} {zone_advice(plan)}".rstrip())
     yield from _unknown_bandwidth_warnings(plan)
 
     with suppress(CoeError):  # a plan that only a simulation can accept has no such comparison

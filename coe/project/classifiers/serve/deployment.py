@@ -53,6 +53,7 @@ from coe.project.rollout import packages
 from coe.project.running import Where
 from coe.serving.app import CascadeArgs
 from coe.types import Plan
+from coe.utils.capabilities import warn_of_public_apis
 
 log = logging.getLogger("coe")
 
@@ -115,6 +116,7 @@ def package(source: Deployable, target: Target, entrance: Entrance, notify: Noti
     where: Where = "local" if target.is_local else "cluster"
     code_place: Where = "local" if target.is_local and entrance.reads_local_files else "cluster"
 
+    warn_of_public_apis(notify)
     replaced = served_plan(source.project)
     notify(plan_summary(plan, replaced))
     for note in fleet_notes(source, plan):

@@ -12,6 +12,7 @@ from coe.cost import machines
 from coe.cost.model import node_lines
 from coe.deploy import service
 from coe.deploy.local_cluster import default_address
+from coe.deploy.manifests.systemd import LINK_OUTAGE, SUPERVISE, remote_node_types
 from coe.errors import Unavailable
 from coe.project.classifiers.deployable import Deployable
 from coe.project.classifiers.serve.local_plan import one_node_of
@@ -68,6 +69,8 @@ def choose_target(
         notify(node_notes.waiting_note(matching))
     for note in node_notes.assumptions(matching):
         notify(note)
+    if remote := remote_node_types(matching.plan):
+        notify(f"{LINK_OUTAGE}. Unless something restarts Ray on {', '.join(remote)}, {SUPERVISE}")
     return Target(matching.plan, matching, is_local=False, may_be_apart=service.routers_may_be_apart(matching))
 
 

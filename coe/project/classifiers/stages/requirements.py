@@ -24,6 +24,7 @@ from coe.types import BEST, Sites, Workload
 from coe.types.loads import LoadCurve
 from coe.types.tables import PredictionTable
 from coe.types.workloads import Payload
+from coe.utils import capabilities
 
 
 class Requirements:
@@ -73,6 +74,7 @@ class Requirements:
 
         changes: dict[str, object] = {
             "router_s_per_query": file.service.router_time,
+            "http_path": capabilities.http_path(),
             "rejects_degraded": file.service.degraded == "reject",
             "mistake_usd": self._error_costs_usd(),
         }

@@ -333,6 +333,14 @@ spec:
                     operator: NotIn
                     values:
                     - spot
+            podAffinity:
+              preferredDuringSchedulingIgnoredDuringExecution:
+              - weight: 100
+                podAffinityTerm:
+                  topologyKey: topology.kubernetes.io/zone
+                  labelSelector:
+                    matchLabels:
+                      coe.dev/service: example
     workerGroupSpecs:
     - groupName: g4dn-xlarge
       replicas: 1
@@ -408,6 +416,14 @@ spec:
                     operator: NotIn
                     values:
                     - spot
+            podAffinity:
+              preferredDuringSchedulingIgnoredDuringExecution:
+              - weight: 100
+                podAffinityTerm:
+                  topologyKey: topology.kubernetes.io/zone
+                  labelSelector:
+                    matchLabels:
+                      coe.dev/service: example
           tolerations:
           - key: nvidia.com/gpu
             operator: Exists
@@ -486,6 +502,14 @@ spec:
                     operator: NotIn
                     values:
                     - spot
+            podAffinity:
+              preferredDuringSchedulingIgnoredDuringExecution:
+              - weight: 100
+                podAffinityTerm:
+                  topologyKey: topology.kubernetes.io/zone
+                  labelSelector:
+                    matchLabels:
+                      coe.dev/service: example
           tolerations:
           - key: nvidia.com/gpu
             operator: Exists
