@@ -8,6 +8,7 @@ With ``--address -`` the script reads the head's address from standard input, so
 """
 
 import sys
+from collections.abc import Callable
 from contextlib import AbstractContextManager
 
 from coe.utils import private_api
@@ -22,7 +23,7 @@ def without_dashboard() -> AbstractContextManager[object]:
 if __name__ == "__main__":
     for name in OPTIONAL_COMMANDS:
         sys.modules[name] = None  # type: ignore[assignment]  # Python's way to make an import fail
-    ray_command_line = private_api.ray_command_line
+    ray_command_line: Callable[[list[str]], object] = private_api.ray_command_line
 
     with without_dashboard(), skip_node_step("start_ray_client_server"):  # nobody connects by ray://
         ray_command_line([input() if argument == "-" else argument for argument in sys.argv[1:]])
