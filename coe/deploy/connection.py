@@ -140,9 +140,8 @@ def token_settings(address: str, within_s: float = ANSWER_S) -> dict[str, str]:
     for settings in [known] if known else _settings_to_try(address, min(within_s, PROBE_S)):
         with _showing(settings):
             try:
-                private_api.ensure_token_if_auth_enabled(
-                    create_token_if_missing=False
-                )  # Ray would abort this process without one
+                # Ray would abort this process without a token.
+                private_api.ensure_token_if_auth_enabled(create_token_if_missing=False)
                 nodes = _in_time(
                     lambda: private_api.GcsClient(address=address).get_all_node_info(timeout=within_s),
                     address,

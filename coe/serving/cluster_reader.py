@@ -17,6 +17,7 @@ from coe.cluster.pending import deployment_states
 from coe.cluster.serve_state import application_details
 from coe.serving.cluster_snapshot import Checkpoint, ClusterSnapshot, NodeLifetime
 from coe.utils import private_api
+from coe.web.clock import now_s
 
 DETAILS_INTERVAL_S = 10.0
 """The time between readings of all replicas, which are expensive for Serve's controller."""
@@ -131,7 +132,7 @@ class PublicClusterReader(ClusterReader):
             return tuple(NodeLifetime(node, 0.0) for node in nodes)
 
         starts_s = {entry.node.id: entry.start_s for entry in self._latest.nodes}
-        return tuple(NodeLifetime(node, starts_s.get(node.id, time.time())) for node in nodes)
+        return tuple(NodeLifetime(node, starts_s.get(node.id, now_s())) for node in nodes)
 
     def _read_free_resources(self) -> dict[str, dict[str, float]]:
         return {}
