@@ -125,8 +125,8 @@ def node_groups(plan: AnyPlan, max_routers: int = 1, scaling: Scaling | None = N
     With `scaling`, a group ranges from the nodes for the minimum replicas to those for the maximum, and
     standbys get groups that start empty.
 
-    Raises `InvalidInput` with everything about the plan that cluster files cannot express: several sites,
-    serverless offers, names that are no labels.
+    Raises `InvalidInput` with everything about the plan that cluster files cannot express: serverless offers, and
+    names that are no labels.
     """
     if isinstance(plan, Plan) and (problems := list(_unfit(plan))):
         raise InvalidInput(problems)
@@ -216,18 +216,21 @@ def check_no_api_keys(plan: AnyPlan) -> None:
         raise InvalidInput(Problem("plan", rule, ", ".join(keys), remedy))
 
 
+def check_one_site(plan: AnyPlan) -> None:
+    """Raise `InvalidInput` if the nodes are at several sites, which neither `ray up` nor KubeRay can start."""
+    if not isinstance(plan, Plan):
+        return
+
+    ingress = "" if plan.workload.sites is None else plan.workload.sites.ingress
+    sites = sorted({plan.offer(nodes.node_type).site or ingress for nodes in plan.nodes})
+    if len(sites) > 1:
+        found = ", ".join(site or "where queries arrive" for site in sites)
+        remedy = "start the nodes with ray-head.service and ray-worker@.service"
+        raise InvalidInput(Problem("plan: nodes", "must all be at one site", found, remedy))
+
+
 def _unfit(plan: Plan) -> Iterator[Problem]:
     offers = {n.node_type: plan.offer(n.node_type) for n in plan.nodes}
-    ingress = "" if plan.workload.sites is None else plan.workload.sites.ingress
-    sites = sorted({o.site or ingress for o in offers.values()})
-    if len(sites) > 1:
-        remedy = (
-            "plan each site separately, or join the nodes into one Ray cluster manually and build a single serve.yaml"
-        )
-        found = ", ".join(site or "where queries arrive" for site in sites)
-        yield Problem(
-            "plan: nodes", "must all be at one site, because a cluster file describes one site", found, remedy
-        )
     for name, offer in offers.items():
         if offer.market == "serverless":
             rule = "is serverless and cannot join a cluster as a node"

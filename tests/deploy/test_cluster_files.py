@@ -354,15 +354,18 @@ def test_a_hosted_model_needs_no_node() -> None:
     assert node_groups(plan.model_copy(update={"placements": (*plan.placements[:3], hosted)})) == node_groups(plan)
 
 
-def test_several_sites_are_refused_and_one_site_is_not() -> None:
+def test_several_sites_get_systemd_units_but_no_launcher_or_rayservice() -> None:
     edge = snapshot("g4dn.xlarge").model_copy(update={"site": "edge"})
     sites = Sites(ingress="edge", links=(Link(to_site="cloud", round_trip_s=0.02),), bytes_per_item=100)
     workload = factories.workload(sites=sites)
     here = [snapshot(n).model_copy(update={"site": s}) for n, s in (("m7i.xlarge", ""), ("g5.xlarge", "edge"))]
-    assert node_groups(small_plan(here[0], edge, here[1], workload=workload))
+    assert cluster_files(small_plan(here[0], edge, here[1], workload=workload), SERVE, SETUP).service
+
     away = here[1].model_copy(update={"site": "cloud"})
-    with pytest.raises(InvalidInput, match="must all be at one site.*got cloud, edge"):
-        node_groups(small_plan(here[0], edge, away, workload=workload))
+    found = cluster_files(small_plan(here[0], edge, away, workload=workload), SERVE, SETUP)
+    assert {HEAD_UNIT, WORKER_UNIT} <= found.texts.keys()
+    assert (found.launcher, found.service) == (None, None)
+    assert re.search("must all be at one site.*got cloud, edge", " ".join(found.notes))
 
 
 def test_serverless_offers_are_refused() -> None:

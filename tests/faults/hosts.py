@@ -42,6 +42,8 @@ class Host:
     pid: int
     """Its first process, with which all others end."""
     keeper: subprocess.Popen[str]
+    port: str
+    """Its port on the bridge."""
 
     def command(self, *command: str, **variables: str) -> list[str]:
         """The command that runs another one on this host, with these environment variables."""
@@ -115,11 +117,20 @@ class Lab:
         port = f"port{self.started}"
         self._ip("link", "add", port, "type", "veth", "peer", "name", "eth0", "netns", str(pid))
         self._ip("link", "set", port, "master", "bridge", "up")
-        host = Host(name, address, disk, pid, keeper)
+        host = Host(name, address, disk, pid, keeper, port)
         host.run("ip", "addr", "add", f"{address}/24", "dev", "eth0")
         host.run("ip", "link", "set", "eth0", "up")
         self.running.append(host)
         return host
+
+    @contextmanager
+    def cut_off(self, host: Host) -> Iterator[None]:
+        """Drop all packets to and from a host. Its interface stays up, as it does when a distant link fails."""
+        self._ip("link", "set", host.port, "nomaster")
+        try:
+            yield
+        finally:
+            self._ip("link", "set", host.port, "master", "bridge")
 
     def _ip(self, *arguments: str) -> None:
         subprocess.run(["nsenter", f"--net=/proc/{self.switch.pid}/ns/net", "ip", *arguments], check=True)

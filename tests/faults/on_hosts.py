@@ -1,4 +1,4 @@
-"""Faults on a cluster of several hosts: updates with `coe up`, and the loss of the router or of the head node.
+"""Faults on a cluster of several hosts: updates with `coe up`, and the loss of the router, the head node or a link.
 
 Another team's application runs on the same cluster.
 
@@ -39,6 +39,7 @@ START_S = 120.0
 """The longest that Ray may take to start on a machine."""
 AWAY_S = 20.0
 """Seconds until a lost machine starts again."""
+LINK_DOWN_S = 300.0
 PATH = {"PATH": f"{Path(sys.executable).parent}:/usr/sbin:/usr/bin:/sbin:/bin"}
 GUIDE = Path(__file__).resolve().parents[2] / "docs/high-availability.md"
 
@@ -70,6 +71,21 @@ timings:
   large:  {core: {1: 500 ms, 8: 4000 ms}, L4: {1: 5 ms, 32: 40 ms}}
 promise: {accuracy: within 1% of large, p99: 500 ms, load: 30/s, survive_node_loss: true}
 service: {host: 0.0.0.0, access: {anyone: true}, redis: "10.0.0.9:6379"}
+"""
+TWO_SITES = """
+models:
+  first:  {torch: "nets:first"}
+  large:  {torch: "nets:large"}
+data: points.csv
+machines: [{edge: {vcpus: 2, memory_gib: 8, usd_per_hour: 0.02, quota: 1}}, aws/m6i.large]
+sites: {ingress: store, links: {cloud: {round_trip: 40 ms, bandwidth: 10 Mbit/s, usd_per_gb: 2}}}
+timings:
+  first:  {core: {1: 1 ms, 8: 2 ms}}
+  large:  {core: {1: 5 ms, 8: 20 ms}}
+cascade: [{ask: first, answer_if: confidence >= 0.999}, large]
+placement: {first: edge, large: m6i.large}
+promise: {accuracy: within 10% of large, p99: 2 s, load: 30/s}
+service: {host: 0.0.0.0, access: {anyone: true}}
 """
 NETS = """
 import torch
@@ -234,6 +250,14 @@ def _lose_the_head(operator: Operator) -> None:
     _wait_until_ready(operator)
 
 
+def _cut_the_link(operator: Operator) -> None:
+    """Cut off the cloud's node, and then leave it the time for Ray to restart."""
+    (remote,) = (host for address, host in operator.running.items() if address != HEAD)
+    with operator.lab.cut_off(remote):
+        time.sleep(LINK_DOWN_S)
+    time.sleep(START_S)
+
+
 def _wait_until_ready(operator: Operator) -> None:
     tries = ("--retry", "180", "--retry-delay", "1", "--retry-all-errors", "--max-time", "2")
     operator.running[HEAD].run("curl", "--silent", "--fail", *tries, f"http://{HEAD}:8000/readyz")
@@ -322,3 +346,13 @@ class TestTwoReplicas:
         outcome = survive(_lose_the_head)
         assert outcome.failed.total() < outcome.queries / 2
         assert outcome.unrecorded <= RATE_PER_S
+
+
+class TestTwoSites:
+    project = TWO_SITES
+
+    def test_service_recovers_by_itself_after_five_minutes_without_its_link(self, survive) -> None:
+        outcome = survive(_cut_the_link)
+        assert outcome.degraded > 0
+        assert outcome.failed.total() == 0
+        assert outcome.recovery_s < outcome.fault_s

@@ -54,6 +54,7 @@ from coe.deploy.node_groups import (
     ClusterSetup,
     NodeGroup,
     check_no_api_keys,
+    check_one_site,
     check_whole_machines,
     cluster_groups,
     cluster_name,
@@ -172,6 +173,7 @@ def cluster_files(
         texts["Dockerfile"] = head + recipe
     launched = deployed = None
     try:
+        check_one_site(plan)
         check_no_api_keys(plan)
         launched = None if is_kubernetes_only else launcher(plan, setup)
     except InvalidInput as error:
@@ -183,6 +185,7 @@ def cluster_files(
         texts |= _access_text(plan, provider)
         notes += _launcher_notes(plan, provider, setup, code_uri(serve))
     try:
+        check_one_site(plan)
         deployed = ray_service(plan, serve, setup)
     except InvalidInput as error:
         notes += _left_out("rayservice.yaml", error)
