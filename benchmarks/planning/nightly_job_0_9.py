@@ -47,6 +47,10 @@ class NightlyJob:
             reaches=evidence.updated_reaches(known.reaches, traffic[0], request.sample),
         )
 
+    def is_recommended(self, _plan: object, _running: object) -> bool:
+        """Return True, since this job deploys every change of the fleet."""
+        return True
+
 
 def _last_day(hours: list[Hour]) -> Any:
     plan = hours[0].plan

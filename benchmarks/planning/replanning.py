@@ -100,7 +100,8 @@ class Operation:
 
         with suppress(Infeasible):
             self._run_trials()
-        self._deploy(hour)
+            if self.job.is_recommended(self._new_plan(), self.plan):
+                self._deploy(hour)
 
     def _deploy(self, hour: int) -> None:
         before = self.plan
@@ -110,7 +111,7 @@ class Operation:
             return
 
         if _fleet(before) == _fleet(self.plan) and (before.nodes, before.inputs) == (self.plan.nodes, self.plan.inputs):
-            self.plan = before  # The job deploys only if `changes_fleet` is true.
+            self.plan = before  # The job deploys only a change of the fleet.
 
         self.changes += before.nodes != self.plan.nodes
         if self.meets_slo(before) and not self.meets_slo(self.plan):
@@ -216,7 +217,7 @@ def main() -> None:
     parser = argparse.ArgumentParser(description=__doc__, formatter_class=argparse.RawDescriptionHelpFormatter)
     parser.add_argument("--job", choices=JOBS, default="trial")
     parser.add_argument("--projects", type=int, default=50)
-    parser.add_argument("--first-seed", type=int, default=6002)
+    parser.add_argument("--first-seed", type=int, default=7002)
     parser.add_argument("--json", metavar="OUT")
     add_resume_arguments(parser)
     args = parser.parse_args()

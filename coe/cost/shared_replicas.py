@@ -33,7 +33,7 @@ def replica_profile(members: Sequence[str], accelerator: str, profiles: Profiles
 
     largest = min(profile.timings[-1].batch_size for profile in alone)
     sizes = {timing.batch_size for profile in alone for timing in profile.timings if timing.batch_size <= largest}
-    least_certain = max(alone, key=lambda profile: profile.error_factor or 1.0)
+    least_certain = max(alone, key=lambda profile: profile.latency_margin)
 
     combined = {
         "member": members[0],

@@ -263,7 +263,7 @@ def node_columns(
                 on_vcpus=on_vcpus,
                 is_fallback=(share not in SHARES and profile.devices is None) or is_colocated,
                 memory_gib=_node_memory_gib(profile, usable, share),
-                min_latency_s=node_profile.timings[0].latency_p50_s * (profile.error_factor or 1.0) / share,
+                min_latency_s=node_profile.timings[0].latency_p50_s * profile.latency_margin / share,
             )
             columns.append(column)
     return columns

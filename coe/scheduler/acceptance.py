@@ -126,7 +126,7 @@ class Judge:
 
     def error_factors(self, plan: Plan) -> Slowdowns:
         """Return the slowdowns that the error of the timings alone could cause."""
-        return {p.deployment: profile_of(plan, p, self._inputs.profiles).error_factor or 1.0 for p in plan.placements}
+        return {p.deployment: profile_of(plan, p, self._inputs.profiles).latency_margin for p in plan.placements}
 
     def _scenarios(self, plan: Plan, slowdowns: Slowdowns) -> Iterator[tuple[Network, QueryLoad]]:
         network = network_of(plan, self._inputs.profiles, self._inputs.sample).at_fixed_shares()
@@ -190,7 +190,7 @@ def _slowdown_factors(placed: PlacedCandidate) -> list[float]:
         return []
 
     columns = sorted(placed.solution.replicas)
-    return [problem.columns[c].profile.error_factor or 1.0 for c in columns]
+    return [problem.columns[c].profile.latency_margin for c in columns]
 
 
 def _slowdowns(placed: PlacedCandidate, plan: Plan) -> Slowdowns:

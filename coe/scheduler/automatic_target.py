@@ -33,7 +33,7 @@ Targets = dict[str, float]
 def obstacle(request: PlanRequest, observations: Observations | None) -> str:
     """Return the reason why a request keeps the default target, whatever its plan; otherwise an empty string."""
     if request.scaling is not None:
-        return "an autoscaled service has a target of its own"
+        return "an autoscaled service takes its target from a day or more of recorded load, as with `load: ledger`"
     if any(pin.replicas for pin in request.pins):
         return "`placement` fixes the number of replicas"
     if request.workload.sites is not None or any(price.servers for price in request.prices.apis):

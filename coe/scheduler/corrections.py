@@ -192,9 +192,14 @@ def _measured_profile(profile: Profile, observed: ObservedTiming) -> Profile:
         facts |= {"origin": "estimated", "source": f"scaled from {source}, for an earlier version or input size"}
 
     scaled = scaled_profile(profile, float(factors[-1]))
-    error_factor = profile.error_factor if keeps_margin else None
-    timings = tuple(map(corrected, sorted(sizes)))
-    return scaled.model_copy(update={**facts, "error_factor": error_factor, "timings": timings})
+    measured = scaled.model_copy(update={**facts, "timings": tuple(map(corrected, sorted(sizes)))})
+    return measured if keeps_margin else with_measured_margin(measured)
+
+
+def with_measured_margin(profile: Profile) -> Profile:
+    """Reduce an estimate's margin of error to the slowdown that a check would take for noise."""
+    noise_factor = profile.error_factor and min(profile.error_factor, 1 + TOLERANCE)
+    return profile.model_copy(update={"error_factor": None, "noise_factor": noise_factor})
 
 
 def _timing_at(profile: Profile, batch_size: int) -> BatchTiming:

@@ -308,7 +308,7 @@ class FleetSearch:
     def _node_throughput_per_s(self, kind: ReplicaType) -> float:
         """Return an upper bound on a node's load: within the target utilization, and in batches that are not late."""
         column = kind.largest
-        budget_s = self._budgets_s[column.tier] / (column.profile.error_factor or 1.0)
+        budget_s = self._budgets_s[column.tier] / column.profile.latency_margin
         sizes = list(kind.batch_s)
         in_time = sizes[: 1 + len(kind.sizes_within(budget_s))]
 

@@ -285,7 +285,7 @@ class ModelChoices:
 
         queued = max(1, self.peak_per_s * estimate.latency_s)
         batch_s = max(seconds for size, seconds in replica_type.batch_s.items() if size <= queued)
-        return (column.profile.error_factor or 1.0) * batch_s
+        return column.profile.latency_margin * batch_s
 
 
 def _nearest_share(columns: Sequence[Column], share: float) -> Column:

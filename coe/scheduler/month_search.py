@@ -169,9 +169,8 @@ class MonthSearch:
             if all(
                 name in hosted or can_run(name, request.profiles, request.prices.offers) for name in cascade.members
             ):
-                candidate = build_candidate(
-                    cascade, replace(request, measured_targets={})
-                )  # those are for fixed fleets
+                # Measured targets are only for fixed fleets.
+                candidate = build_candidate(cascade, replace(request, measured_targets={}))
                 for problem in sorted((candidate.problem, *candidate.other_clusters), key=lambda p: -len(p.shared)):
                     # The beam does not foresee the memory of later models, so it would give the first ones too much.
                     if problem.is_fitted and not problem.fitted_types:  # its other columns cannot be autoscaled

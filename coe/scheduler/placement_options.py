@@ -101,7 +101,7 @@ def _option(model: str, device: str, offers: Sequence[Offer], plan: Plan, reques
 
     # The SLO allows a tier to be late if few enough queries reach it.
     fastest = min(columns, key=lambda column: (column.min_latency_s, max(column.latency_s)))
-    call_s = fastest.min_latency_s / (fastest.profile.error_factor or 1.0)
+    call_s = fastest.min_latency_s / fastest.profile.latency_margin
     may_be_late = plan.stats.calls[model] <= 1 - workload.latency_quantile
     if call_s > workload.latency_s and not (option.is_planned or may_be_late):
         return replace(option, obstacle=f"SLO: takes {seconds(call_s)}")

@@ -107,7 +107,7 @@ def estimate_latency(deployments: Deployments, rate_per_s: float, late_share: fl
         burst_size: The size that a burst's batch reaches, even if smaller batches would be faster.
     """
     types = [replica_type for replica_type, _ in deployments]
-    error_factor = max(replica_type.largest.profile.error_factor or 1.0 for replica_type in types)
+    error_factor = max(replica_type.largest.profile.latency_margin for replica_type in types)
     replicas = sum(count for _, count in deployments)
     burst_s = max(replica_type.seconds(burst_size) for replica_type in types) if burst_size > 1 else 0.0
 

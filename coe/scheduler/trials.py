@@ -8,7 +8,7 @@ from typing import NamedTuple
 
 from coe.cost.estimate import HEADROOM
 from coe.report.speeds import TOLERANCE
-from coe.scheduler.corrections import scaled_profile, seconds_at
+from coe.scheduler.corrections import scaled_profile, seconds_at, with_measured_margin
 from coe.scheduler.effort import Effort
 from coe.scheduler.fleet import cheapest_fleet
 from coe.scheduler.request import PlanRequest
@@ -53,7 +53,9 @@ def promising_type(plan: Plan, request: PlanRequest, estimates: Profiles) -> Pro
     if not hoped or not _has_gpus(plan):
         return None
 
-    quick = replace(request.for_cascades(plan.cascade), effort=Effort.QUICK)
+    # A budget chooses its cascade by accuracy, so a cheaper cascade is no saving.
+    cascades = request.cascades if request.budget is None else (plan.cascade,)
+    quick = replace(request.for_cascades(*cascades), effort=Effort.QUICK)
     profiles = Profiles(profiles=tuple(hoped.get((p.member, p.accelerator), p) for p in request.profiles.profiles))
     best = cheapest_fleet(replace(quick, profiles=profiles)).best
     if best is None or best.allocation_usd_per_hour >= max_usd_per_hour:
@@ -106,10 +108,10 @@ def _has_gpus(plan: Plan) -> bool:
 
 
 def _at_fast_end(estimate: Profile) -> Profile:
-    """Return the profile that a trial could find. Like any measurement, it needs no margin for a wrong estimate."""
+    """Return the profile that a trial could find, with the small margin of any measurement."""
     profile = scaled_profile(estimate, FAST_END)
     timings = tuple(t.model_copy(update={"latency_p99_s": HEADROOM * t.latency_p50_s}) for t in profile.timings)
-    return profile.model_copy(update={"timings": timings, "error_factor": None})
+    return with_measured_margin(profile.model_copy(update={"timings": timings}))
 
 
 def with_trial(

@@ -86,6 +86,7 @@ class Profile(ExtendedModel):
         "step_s",
         "by_size",
         "devices",
+        "noise_factor",
     )
     member: Name
     accelerator: Name
@@ -126,6 +127,13 @@ class Profile(ExtendedModel):
     devices: Positive | None = None
     """For a language-model server: the GPUs of each replica, or its least vCPUs. None if the planner chooses. As for
     any share of GPUs, a replica takes `timings` divided by it."""
+    noise_factor: Annotated[float, Field(ge=1)] | None = None
+    """For an estimate that a service has corrected: the further slowdown that would pass for noise."""
+
+    @property
+    def latency_margin(self) -> float:
+        """The slowdown with which a plan must still meet its latency SLO."""
+        return self.error_factor or self.noise_factor or 1.0
 
     @property
     def is_timed_locally(self) -> bool:

@@ -200,6 +200,7 @@ class Note(str):
         usd: For ``plan_change``, the monthly cost of the new plan.
         reasons: For ``plan_change``, the measurements that differ from the running plan's figures.
         changes_fleet: For ``plan_change``, whether the cascade, the replicas or the cost differ.
+        is_recommended: For ``plan_change``, whether it changes the fleet, and waits for no further evidence.
     """
 
     code: NoteCode
@@ -210,6 +211,7 @@ class Note(str):
     usd: float
     reasons: tuple[str, ...]
     changes_fleet: bool
+    is_recommended: bool
 
     def __new__(
         cls,
@@ -223,11 +225,13 @@ class Note(str):
         usd: float = 0.0,
         reasons: Iterable[str] = (),
         changes_fleet: bool = False,
+        is_recommended: bool = False,
     ) -> Note:
         """Create a note. The arguments are its attributes."""
         note = super().__new__(cls, text)
         vars(note).update(code=code, saved_usd=float(saved_usd), gpus=gpus, machine=machine)
-        vars(note).update(running_usd=running_usd, usd=usd, reasons=tuple(reasons), changes_fleet=changes_fleet)
+        vars(note).update(running_usd=running_usd, usd=usd, reasons=tuple(reasons))
+        vars(note).update(changes_fleet=changes_fleet, is_recommended=is_recommended)
         return note
 
     def __getnewargs__(self) -> tuple[str, str]:  # type: ignore[override]  # `str` takes the text alone

@@ -132,6 +132,7 @@ def test_a_slow_model_is_named_and_gets_the_plan_for_its_true_time(project, temp
     assert monthly(check.plan).usd == pytest.approx(monthly(true_plan).usd, abs=NODE_USD + 1)
     assert check.as_dict()["replanning"]["running_usd_per_month"] == monthly(first).usd < monthly(check.plan).usd
     assert check.plan_change.reasons[0].startswith("large on c7i.large takes")
+    assert check.as_dict()["replanning"]["recommended"], "a fleet grows on little evidence"
     assert check.plan.cascade.certificate.looks == first.cascade.certificate.looks, "no error budget is spent"
 
     # The new plan meets the SLO, and further traffic does not change it.
@@ -185,6 +186,20 @@ def test_a_report_below_the_planned_load_has_the_baseline_of_a_check(project, is
 
     project.cache.path("results/baseline.json").write_text("damaged")
     assert re.search("is estimated|rounded down", " ".join(project.report().verdict))
+
+
+def test_the_nightly_job_takes_no_saving_before_it_has_seen_a_peak(project):
+    served = project.plan()
+    serve(project, PLANNED_S / 2)
+
+    check = project.check()
+    replanning = check.as_dict()["replanning"]
+    assert (replanning["changes_fleet"], replanning["recommended"]) == (True, False)
+    assert "lacks a whole daily cycle" in str(check.plan_change)
+
+    warnings = []
+    assert plan_for_update(project, check.plan, served, warnings.append) == check.plan
+    assert "lacks a whole daily cycle" in warnings[0]
 
 
 def test_a_service_that_runs_as_planned_keeps_its_fleet(project):

@@ -18,6 +18,7 @@ from coe.scheduler.automatic_target import automatic_targets
 from coe.scheduler.baseline import cheapest_single_model
 from coe.scheduler.corrections import batch_curves, corrected_profiles, seconds_at
 from coe.scheduler.evidence import ServedTraffic, served_version
+from coe.scheduler.plan_changes import awaited_before_saving
 from coe.scheduler.reach_evidence import current_reaches, has_seen_whole_cycle, largest_burst_per_s, updated_reaches
 from coe.scheduler.request import SPLIT
 from coe.scheduler.schedule import peak_plan, schedule
@@ -373,3 +374,41 @@ def test_a_cpu_type_that_could_replace_the_gpus_is_quoted(planned, item_s, quote
     found = promising_type(plan, replace(request_of(planned), prices=prices, profiles=profiles), profiles)
 
     assert (found and found.node_type) == quoted
+
+
+def test_a_type_is_quoted_if_only_another_cascade_would_use_it(planned):
+    plan, estimates = planned
+    prices = machines(["aws/g4dn.xlarge", "aws/c7i.xlarge", "aws/g6.xlarge"])
+    large = estimates.profiles.find("large", "T4")
+    profiles = Profiles(profiles=(large, profile("small", "L4", {1: 0.001, 64: 0.002})))
+
+    request = replace(request_of(planned), prices=prices, profiles=profiles)
+    alone = schedule(request.for_single_models("large"))
+
+    assert promising_type(alone, request.for_cascades(alone.cascade), profiles) is None
+    assert promising_type(alone, request.for_cascades(plan.cascade, alone.cascade), profiles).node_type == "g6.xlarge"
+
+
+# --- Unattended changes ---
+
+
+def test_a_saving_waits_for_a_daily_cycle_and_a_trial_but_growth_does_not(planned):
+    plan, estimates = planned
+    larger = schedule(request_of(planned).at_load(2 * LOAD_PER_S))
+    elsewhere = larger.model_copy(update={"placements": larger.placements[:1]})
+    after_a_day = plan.model_copy(update={"observations": Observations(observed_rows="rows")})
+    awaited = partial(awaited_before_saving, estimates=estimates.profiles)
+
+    assert awaited(larger, plan) == ""
+    assert "daily cycle" in awaited(plan, larger)
+    assert awaited(after_a_day, larger) == ""
+    assert awaited(after_a_day, elsewhere) == "a trial of g4dn.xlarge"
+
+
+def test_a_measured_timing_keeps_a_margin_for_the_slowdown_that_a_check_ignores(planned):
+    plan, estimates = planned
+    timings = updated_timings((), [timed_hour(plan, FULL, FULL_S)], estimates)
+    assert updated_timings(timings, [timed_hour(plan, FULL, 1.09 * FULL_S)], estimates) == timings
+
+    measured = large_profile(estimates, timings)
+    assert (measured.error_factor, measured.latency_margin) == (None, pytest.approx(1.1))

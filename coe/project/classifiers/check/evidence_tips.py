@@ -27,7 +27,7 @@ def headroom_notes(plans: Plans, plan: Plan, request: PlanRequest) -> Iterator[N
     promise = plans.project.file.promise
     if promise is None or request.is_hypothetical or request.measured_targets:
         return
-    if request.scaling is not None or plan.observations is None:  # there is nothing to wait for, or no service yet
+    if plan.observations is None or _has_autoscaling_target(plan, request):
         return
 
     if promise.target_utilization == "auto":
@@ -36,6 +36,13 @@ def headroom_notes(plans: Plans, plan: Plan, request: PlanRequest) -> Iterator[N
         yield Note("awaiting_evidence", f"`target_utilization: auto` stays at {default:.0%}: {reason}.")
     elif "target_utilization" not in promise.model_fields_set:
         yield from _automatic_target_tip(plans, plan, plans.with_automatic_target(request))
+
+
+def _has_autoscaling_target(plan: Plan, request: PlanRequest) -> bool:
+    """Return whether the user or a recorded load has set an autoscaled service's target."""
+    if request.scaling is None:
+        return False
+    return request.scaling.target_utilization is not None or (plan.month is not None and bool(plan.month.headroom))
 
 
 def _automatic_target_tip(plans: Plans, plan: Plan, automatic: PlanRequest) -> Iterator[Note]:

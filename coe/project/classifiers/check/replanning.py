@@ -25,6 +25,7 @@ from coe.report.pricing.timeline import is_autoscaled, is_stand_in
 from coe.report.speeds import TOLERANCE, is_deviation
 from coe.scheduler.automatic_target import AUTOMATIC_TARGET
 from coe.scheduler.corrections import batch_curves, corrected_profiles, describe_range, is_written, slowdown_at
+from coe.scheduler.plan_changes import awaited_before_saving, describe_risk
 from coe.scheduler.request import PlanRequest
 from coe.scheduler.schedule import schedule
 from coe.scheduler.stored_timings import shows_throughput
@@ -47,7 +48,8 @@ def replanning_notes(project: ProjectFolder, stages: Stages, plan: Plan, request
         reasons += _load_reasons(served, plan) if follows_ledger else ()
         reasons += _target_reasons(served, plan)
         if reasons or served.observations != plan.observations:
-            yield _plan_change(served, plan, reasons)
+            awaited = awaited_before_saving(plan, served, stages.timings.uncorrected_profiles())
+            yield _plan_change(served, plan, reasons, awaited)
 
     if plan.observations is not None:
         yield from _measured_notes(plan, plan.observations.timings)
@@ -60,7 +62,7 @@ def replanning_notes(project: ProjectFolder, stages: Stages, plan: Plan, request
 # --- The running plan and the new one ---
 
 
-def _plan_change(served: Plan, plan: Plan, reasons: Sequence[str]) -> Note:
+def _plan_change(served: Plan, plan: Plan, reasons: Sequence[str], awaited: str) -> Note:
     running_usd, usd = monthly(served).usd, monthly(plan).usd
     is_same_cost = abs(usd - running_usd) <= SAME * running_usd
     running = f"Running plan: {dollars(running_usd)} a month, on {node_list(served)}."
@@ -79,7 +81,9 @@ def _plan_change(served: Plan, plan: Plan, reasons: Sequence[str]) -> Note:
     difference = "the same" if is_same_cost else difference
     new = f"New plan: {dollars(usd)} a month ({difference}), on {node_list(plan)}{cascade}."
     lines = [running, new, reason, *_resizing_steps(served, plan)]
-    return change("\n".join(lines), changes_fleet=True)
+    if awaited:
+        lines.append(describe_risk(awaited))
+    return change("\n".join(lines), changes_fleet=True, is_recommended=not awaited)
 
 
 def _resizing_steps(served: Plan, plan: Plan) -> Iterator[str]:

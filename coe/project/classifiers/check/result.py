@@ -205,6 +205,7 @@ class Check(CheckFindings):
                 "running_usd_per_month": change.running_usd,
                 "usd_per_month": change.usd,
                 "changes_fleet": change.changes_fleet,
+                "recommended": change.is_recommended,
                 "reasons": list(change.reasons),
             },
             "warnings": list(self.warnings),
