@@ -2,7 +2,7 @@
 
     python -m benchmarks.planning.replanning [--job nightly|trial|auto|0.9.0] [--projects 50] [--results FILE]
 
-`trial` also runs each trial that a check quotes, and `auto` adds `target_utilization: auto` to that. For `0.9.0`, copy
+`trial` also measures each type that a check names, and `auto` adds `target_utilization: auto`. For `0.9.0`, copy
 `benchmarks/planning/{replanning,misestimated,nightly_job_0_9,resumable}.py` into a checkout of that release.
 
 Each project has two or three GPU types. Its true times per call and per item are 0.4 to 2.5 times the estimates. An
@@ -217,7 +217,7 @@ def main() -> None:
     parser = argparse.ArgumentParser(description=__doc__, formatter_class=argparse.RawDescriptionHelpFormatter)
     parser.add_argument("--job", choices=JOBS, default="trial")
     parser.add_argument("--projects", type=int, default=50)
-    parser.add_argument("--first-seed", type=int, default=7002)
+    parser.add_argument("--first-seed", type=int, default=8002)
     parser.add_argument("--json", metavar="OUT")
     add_resume_arguments(parser)
     args = parser.parse_args()

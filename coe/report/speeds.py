@@ -56,6 +56,7 @@ class Slowdown(NamedTuple):
         batch_size: Their mean batch size.
         factor: The multiple.
         error: The relative half-width of its 95% confidence interval.
+        min_factor: The smallest multiple that the calls allow, if busy neighbors slowed them down.
         max_factor: The largest multiple that the calls allow. It exceeds `factor` if a replica has a share of a device,
             and may have kept its planned time only because its neighbors were idle.
         call_s: The mean measured time of a call.
@@ -64,6 +65,7 @@ class Slowdown(NamedTuple):
     batch_size: float
     factor: float
     error: float
+    min_factor: float
     max_factor: float
     call_s: float
 
@@ -345,8 +347,14 @@ def _slowdown(group: Sequence[_SizeClass], curve: BatchCurve) -> Slowdown:
         return sum(size.calls * float(np.interp(size.batch_size, curve.batch_sizes, seconds)) for size in group)
 
     shortest_s = expected_s(curve.busy_s)
-    nearest_s = min(max(busy_s, shortest_s), expected_s(curve.max_busy_s or curve.busy_s))
+    longest_s = expected_s(curve.max_busy_s or curve.busy_s)
     standard_error_s = math.sqrt(sum(size.calls * size.deviation_s**2 for size in group))
-    batch_size = sum(size.busy_s * size.batch_size for size in group) / busy_s
-    call_s = busy_s / sum(size.calls for size in group)
-    return Slowdown(batch_size, busy_s / nearest_s, _Z95 * standard_error_s / busy_s, busy_s / shortest_s, call_s)
+
+    return Slowdown(
+        batch_size=sum(size.busy_s * size.batch_size for size in group) / busy_s,
+        factor=busy_s / min(max(busy_s, shortest_s), longest_s),
+        error=_Z95 * standard_error_s / busy_s,
+        min_factor=busy_s / longest_s,
+        max_factor=busy_s / shortest_s,
+        call_s=busy_s / sum(size.calls for size in group),
+    )

@@ -13,7 +13,7 @@ from typing import NamedTuple
 import numpy as np
 
 from coe.report import formatting
-from coe.report.speeds import SIMILAR_FACTOR, Speed, measure_speeds
+from coe.report.speeds import SIMILAR_FACTOR, Slowdown, Speed, measure_speeds
 from coe.scheduler.corrections import assumed_slowdown, batch_curves, slowdown_at
 from coe.scheduler.evidence import HISTORY_S, ITEM_SIZE, MIN_TRAFFIC_S, ServedTraffic, latest, pooled, served_version
 from coe.scheduler.stored_timings import (
@@ -92,7 +92,8 @@ def _updated(
     # Times that were extrapolated from smaller batches are recomputed.
     known_up_to = 0 if previous is None else previous.batch_range[1]
     prior = np.where(sizes <= known_up_to, assumed, np.minimum(assumed, unmeasured))
-    ratios, deciding = _lasting_ratios(periods, profile, prior, now_s)
+    by_period = np.array([_ratios(period, profile, sizes, assumed, prior) for period in periods])
+    ratios, deciding = _lasting_ratios(periods, by_period, sizes, now_s)
 
     results = zip(deciding, ratios.tolist(), assumed.tolist(), strict=True)
     differs = any(speed.slowdowns[-1]._replace(factor=ratio).differs_from(before) for speed, ratio, before in results)
@@ -128,10 +129,9 @@ def _updated(
 
 
 def _lasting_ratios(
-    periods: Sequence[_Period], profile: Profile, prior: FloatArray, now_s: float
+    periods: Sequence[_Period], ratios: FloatArray, sizes: FloatArray, now_s: float
 ) -> tuple[FloatArray, list[Speed]]:
-    """Return the slowdown at each of `batch_sizes_of`, and the measurement that it comes from."""
-    ratios = np.array([_ratios(period, profile, prior) for period in periods])  # (periods, sizes)
+    """Return the slowdown at each size, and the measurement that it comes from. `ratios` has a row for each period."""
     durations_s = np.array([period.duration_s for period in periods])
     ends_s = np.array([period.end_s for period in periods])
     lasting_s = max(LASTING_S, LASTING_SHARES[0] * min(RECENT_S, now_s - ends_s[0]))
@@ -141,17 +141,18 @@ def _lasting_ratios(
     well_measured = largest[_highest_lasting(largest, durations_s, lasting_s)]
 
     chosen = []
-    for column, size in enumerate(batch_sizes_of(profile)):
+    for column, size in enumerate(sizes):
         informed = np.flatnonzero(SIMILAR_FACTOR * largest >= min(size, well_measured))
         ages_s = ends_s[informed].max() - ends_s[informed]
-        windows = [informed[ages_s < RECENT_S], informed]
+        at_size = ratios[:, column]
+        windows = (informed[ages_s < MIN_TRAFFIC_S], informed[ages_s < RECENT_S], informed)
+        last, recent, overall = (w[_highest_lasting(at_size[w], durations_s[w], lasting_s)] for w in windows)
 
-        # A model that has left a device during an incident must be able to return.
-        if now_s - ends_s[informed].max() < DAY_S:
-            windows.insert(0, informed[ages_s < MIN_TRAFFIC_S])
-
-        lasting = [rows[_highest_lasting(ratios[rows, column], durations_s[rows], lasting_s)] for rows in windows]
-        chosen.append(lasting[int(ratios[lasting, column].argmax())])
+        # A model that has left a device during or after an incident must be able to return.
+        if now_s - ends_s.max() >= RECENT_S and at_size[last] < at_size[recent]:
+            recent = last
+        lasting = [last, recent, overall] if now_s - ends_s[informed].max() < DAY_S else [recent, overall]
+        chosen.append(lasting[int(at_size[lasting].argmax())])
 
     return ratios[chosen, np.arange(len(chosen))], [periods[row].speed for row in chosen]
 
@@ -163,12 +164,32 @@ def _highest_lasting(values: FloatArray, durations_s: FloatArray, lasting_s: flo
     return int(order[np.searchsorted(np.cumsum(durations_s[order]), np.clip(lasting_s, min_s, max_s))])
 
 
-def _ratios(period: _Period, profile: Profile, prior: FloatArray) -> FloatArray:
+def _ratios(period: _Period, profile: Profile, sizes: FloatArray, assumed: FloatArray, prior: FloatArray) -> FloatArray:
+    """Return one period's slowdown at each size, given those that plans assume so far."""
     slowdowns = period.speed.all_slowdowns
-    factors = np.array([slowdown.factor for slowdown in slowdowns])
+    measured_sizes = [slowdown.batch_size for slowdown in slowdowns]
+    expected = np.interp(measured_sizes, sizes, assumed)
+
+    factors = np.array(list(_likeliest_factors(slowdowns, expected)))
     if period.former_estimate is not None:
         factors = inherited_ratios(factors, factors * period.former_estimate)
-    return extended_ratios(profile, [slowdown.batch_size for slowdown in slowdowns], factors, prior)
+    ratios = extended_ratios(profile, measured_sizes, factors, prior)
+
+    # Only a new slowdown extends to larger batches, so that a known time per call does not overwrite their timings.
+    highest = assumed * max(1.0, factors[-1] / expected[-1])
+    return np.where(sizes > measured_sizes[-1], np.minimum(ratios, highest), ratios)
+
+
+def _likeliest_factors(slowdowns: Sequence[Slowdown], expected: FloatArray) -> Iterator[float]:
+    """Choose from the range that a shared device leaves open: a known speed-up, or the slowdown of smaller batches.
+
+    An assumed slowdown must be shown again, or it would outlast its incident.
+    """
+    excess = 1.0
+    for slowdown, known in zip(slowdowns, np.minimum(expected, 1.0).tolist(), strict=True):
+        factor = min(max(excess * known, slowdown.min_factor), slowdown.max_factor)
+        excess = max(1.0, factor / known)
+        yield factor
 
 
 # --- From hours to periods ---

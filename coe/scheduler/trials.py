@@ -38,7 +38,7 @@ def promising_type(plan: Plan, request: PlanRequest, estimates: Profiles) -> Pro
     """
     max_usd_per_hour = (1 - MIN_SAVING) * plan.cost.usd_per_hour_allocation
     offers = [offer for offer in request.prices.offers if offer.usd_per_hour < max_usd_per_hour]
-    on_demand = [offer for offer in request.prices.offers if _can_be_tried(offer, plan)]
+    on_demand = [offer for offer in request.prices.offers if can_be_tried(offer, plan)]
     rentable = {offer.accelerator for offer in on_demand} & {offer.accelerator for offer in offers}
 
     measured = _measured_devices(plan) | _used_devices(plan)
@@ -81,7 +81,7 @@ def untried_type(plan: Plan, running: Plan, estimates: Profiles) -> str | None:
         is_estimated = estimate is not None and estimate.origin == "estimated" and estimate.devices is None
 
         is_new = not (placement.api or placement.on_vcpus) and (placement.member, offer.accelerator) not in measured
-        if is_new and is_estimated and _can_be_tried(offer, running):
+        if is_new and is_estimated:
             return offer.node_type
     return None
 
@@ -94,7 +94,7 @@ def _used_devices(plan: Plan) -> set[tuple[str, str]]:
     return {(member, plan.device(p).accelerator) for p in plan.placements for member in p.members}
 
 
-def _can_be_tried(offer: Offer, plan: Plan) -> bool:
+def can_be_tried(offer: Offer, plan: Plan) -> bool:
     """Return whether a plan's cluster can add a worker of this type, and run the models on it."""
     if offer.market != "on_demand" or offer.for_routers:
         return False

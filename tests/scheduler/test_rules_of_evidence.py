@@ -18,14 +18,14 @@ from coe.scheduler.automatic_target import automatic_targets
 from coe.scheduler.baseline import cheapest_single_model
 from coe.scheduler.corrections import batch_curves, corrected_profiles, seconds_at
 from coe.scheduler.evidence import ServedTraffic, served_version
-from coe.scheduler.plan_changes import awaited_before_saving
+from coe.scheduler.plan_changes import missing_evidence
 from coe.scheduler.reach_evidence import current_reaches, has_seen_whole_cycle, largest_burst_per_s, updated_reaches
 from coe.scheduler.request import SPLIT
 from coe.scheduler.schedule import peak_plan, schedule
 from coe.scheduler.served_baseline import BaselineInputs, baseline_inputs, solve_baseline
 from coe.scheduler.stored_timings import Estimates, current_timings
 from coe.scheduler.timing_evidence import updated_timings
-from coe.scheduler.trials import promising_type, untried_type
+from coe.scheduler.trials import promising_type, untried_type, with_trial
 from coe.types import BatchTiming, Cascade, Prices, Profiles, Scaling, Tier
 from coe.types.batch_times import TimedBatch
 from coe.types.loads import LoadCurve
@@ -389,20 +389,59 @@ def test_a_type_is_quoted_if_only_another_cascade_would_use_it(planned):
     assert promising_type(alone, request.for_cascades(plan.cascade, alone.cascade), profiles).node_type == "g6.xlarge"
 
 
+def test_slow_single_items_do_not_overwrite_the_full_batches_of_a_trial(planned):
+    plan, estimates = planned
+    tried = with_trial((), [profile("large", "T4", {1: 2 * LAUNCH_S, FULL: FULL_S})], estimates)
+
+    for launches, expected in ((2.0, 1.0), (3.0, 1.5)):
+        timings = updated_timings(tried, [timed_hour(plan, 1, launches * LAUNCH_S)], estimates)
+        assert full_batch_s(estimates, timings) == pytest.approx(expected * FULL_S, rel=0.01)
+
+
+def test_the_ambiguous_times_of_a_shared_vcpu_keep_what_is_known(planned):
+    plan, estimates = planned
+    small = plan.placements[0].model_copy(update={"share": 0.25, "batch_size": 64})
+    plan = plan.model_copy(update={"placements": (small, plan.placements[1])})
+    estimate = profile("small", plan.device(small).accelerator, {1: 0.01, 64: 0.1})
+    estimates = replace(estimates, profiles=Profiles(profiles=(estimate,)))
+
+    def ratios_after(known, factor):
+        """Single items have busy neighbors, and the full batches at the start have none."""
+        totals = Totals(2)
+        totals.calls[0, "small", small.node_type].times.add(1, factor * 0.01 / small.share, calls=1000)
+        facts = RouterFacts(full_batches=((small.deployment, TimedBatch(64, factor * 0.1)),))
+        return np.array(updated_timings(known, [ServedTraffic(plan, totals, 0.0, facts=facts)], estimates)[0].ratios)
+
+    tried = with_trial((), scaled_profiles(estimates.profiles, 0.5).profiles, estimates)
+    assert ratios_after(tried, 0.5) == pytest.approx(0.5, rel=0.01)
+    assert ratios_after((), 1.6) == pytest.approx(1.6, rel=0.01)
+
+
+def test_a_model_can_return_to_a_device_that_it_left_after_two_slow_hours(planned):
+    plan, estimates = planned
+    usual = [timed_hour(plan, FULL, FULL_S)]
+    served = usual * 96 + [timed_hour(plan, FULL, 2 * FULL_S)] * 2 + usual
+
+    for hours_away, expected in ((30, 2.0), (50, 1.0)):
+        hours = in_turn(served + [ServedTraffic(plan, Totals(2), 0.0)] * hours_away)
+        assert full_batch_s(estimates, updated_timings((), hours, estimates)) == pytest.approx(expected * FULL_S)
+
+
 # --- Unattended changes ---
 
 
-def test_a_saving_waits_for_a_daily_cycle_and_a_trial_but_growth_does_not(planned):
+def test_a_saving_waits_for_a_daily_cycle_and_a_move_for_timings(planned):
     plan, estimates = planned
     larger = schedule(request_of(planned).at_load(2 * LOAD_PER_S))
     elsewhere = larger.model_copy(update={"placements": larger.placements[:1]})
     after_a_day = plan.model_copy(update={"observations": Observations(observed_rows="rows")})
-    awaited = partial(awaited_before_saving, estimates=estimates.profiles)
+    awaited = partial(missing_evidence, estimates=estimates.profiles)
 
     assert awaited(larger, plan) == ""
     assert "daily cycle" in awaited(plan, larger)
     assert awaited(after_a_day, larger) == ""
-    assert awaited(after_a_day, elsewhere) == "a trial of g4dn.xlarge"
+    assert awaited(after_a_day, elsewhere) == "timings on g4dn.xlarge"
+    assert awaited(larger, elsewhere) == "timings on g4dn.xlarge"
 
 
 def test_a_measured_timing_keeps_a_margin_for_the_slowdown_that_a_check_ignores(planned):

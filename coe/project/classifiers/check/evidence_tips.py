@@ -17,7 +17,7 @@ from coe.report.pricing.timeline import is_stand_in
 from coe.scheduler.automatic_target import describe_targets, obstacle
 from coe.scheduler.request import PlanRequest
 from coe.scheduler.schedule import schedule
-from coe.scheduler.trials import FAST_END, PromisingType, promising_type, untried_type
+from coe.scheduler.trials import FAST_END, PromisingType, can_be_tried, promising_type, untried_type
 from coe.types import Offer, Plan
 from coe.types.notes import Note
 
@@ -71,7 +71,10 @@ def trial_notes(plans: Plans, plan: Plan, request: PlanRequest) -> Iterator[Note
     running = last_served(plans.project.cache)
     if running is not None and not is_stand_in(running) and (name := untried_type(plan, running, estimates)):
         risk = f"The new plan moves a model to {name}, where it has not been measured and may miss the SLO."
-        yield Note("promising_gpu", f"{risk} {_quote(plan.offer(name))}")
+        remedy = f"Add such a node, and run: {Command('plan', '--measure', 'ADDRESS')}"
+        if can_be_tried(plan.offer(name), running):
+            remedy = _quote(plan.offer(name))
+        yield Note("promising_gpu", f"{risk} {remedy}")
         return
 
     search = partial(promising_type, plan, request, estimates)

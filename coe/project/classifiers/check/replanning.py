@@ -25,7 +25,7 @@ from coe.report.pricing.timeline import is_autoscaled, is_stand_in
 from coe.report.speeds import TOLERANCE, is_deviation
 from coe.scheduler.automatic_target import AUTOMATIC_TARGET
 from coe.scheduler.corrections import batch_curves, corrected_profiles, describe_range, is_written, slowdown_at
-from coe.scheduler.plan_changes import awaited_before_saving, describe_risk
+from coe.scheduler.plan_changes import describe_risk, missing_evidence
 from coe.scheduler.request import PlanRequest
 from coe.scheduler.schedule import schedule
 from coe.scheduler.stored_timings import shows_throughput
@@ -48,7 +48,7 @@ def replanning_notes(project: ProjectFolder, stages: Stages, plan: Plan, request
         reasons += _load_reasons(served, plan) if follows_ledger else ()
         reasons += _target_reasons(served, plan)
         if reasons or served.observations != plan.observations:
-            awaited = awaited_before_saving(plan, served, stages.timings.uncorrected_profiles())
+            awaited = missing_evidence(plan, served, stages.timings.uncorrected_profiles())
             yield _plan_change(served, plan, reasons, awaited)
 
     if plan.observations is not None:

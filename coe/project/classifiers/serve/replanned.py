@@ -19,7 +19,7 @@ from coe.project.history import RECORD, read_history
 from coe.project.other_applications import own_application
 from coe.project.running import running
 from coe.report.money import SAME, dollars, monthly
-from coe.scheduler.plan_changes import awaited_before_saving, describe_risk
+from coe.scheduler.plan_changes import describe_risk, missing_evidence
 from coe.types import Plan
 from coe.types.observations import Observations
 
@@ -89,7 +89,7 @@ def plan_for_update(
 
     if stored_observations(project.cache) is not None:
         estimates = project.stages.timings.uncorrected_profiles()
-        if plan.observations and (awaited := awaited_before_saving(plan, served, estimates)):
+        if plan.observations and (awaited := missing_evidence(plan, served, estimates)):
             notify(f"warning: {describe_risk(awaited)}")
 
         usd, served_usd = monthly(plan).usd, monthly(served).usd
