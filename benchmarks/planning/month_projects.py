@@ -63,7 +63,7 @@ def month_project(seed: int, traces: Sequence[Path] = (), profiles_file: Path | 
 
     # The added type has the same vCPUs as the first.
     profiles = project.profiles.profiles
-    if market != "on demand":
+    if market != "on demand" and offers[-1].cpu_side.accelerator != first.cpu_side.accelerator:
         on_vcpus = (profile for profile in profiles if profile.accelerator == first.cpu_side.accelerator)
         profiles += tuple(p.model_copy(update={"accelerator": offers[-1].cpu_side.accelerator}) for p in on_vcpus)
 

@@ -16,7 +16,7 @@ from coe.scheduler.automatic_target import Targets, automatic_targets
 from coe.scheduler.baseline import cheapest_single_model
 from coe.scheduler.corrections import batch_curves
 from coe.scheduler.evidence import ServedTraffic
-from coe.scheduler.plan_changes import missing_evidence
+from coe.scheduler.plan_changes import is_needless, missing_evidence
 from coe.scheduler.reach_evidence import has_seen_whole_cycle, updated_reaches
 from coe.scheduler.schedule import peak_plan
 from coe.scheduler.served_baseline import baseline_inputs, solve_baseline
@@ -86,7 +86,9 @@ class NightlyJob:
 
     def is_recommended(self, plan: Plan, running: Plan) -> bool:
         """Return whether the job deploys a plan that changes the fleet."""
-        return not missing_evidence(plan, running, self._estimates.profiles)
+        if missing_evidence(plan, running, self._estimates.profiles):
+            return False
+        return not is_needless(plan, running, self.project.corrected(self.observations))
 
     def targets(self) -> Targets:
         """Return the targets of `target_utilization: auto`."""

@@ -217,7 +217,7 @@ def main() -> None:
     parser = argparse.ArgumentParser(description=__doc__, formatter_class=argparse.RawDescriptionHelpFormatter)
     parser.add_argument("--job", choices=JOBS, default="trial")
     parser.add_argument("--projects", type=int, default=50)
-    parser.add_argument("--first-seed", type=int, default=8002)
+    parser.add_argument("--first-seed", type=int, default=9002)
     parser.add_argument("--json", metavar="OUT")
     add_resume_arguments(parser)
     args = parser.parse_args()

@@ -1,10 +1,43 @@
-"""Decides whether a new plan has enough evidence to replace a running one unattended."""
+"""Decides whether a new plan should replace a running one unattended."""
 
 from __future__ import annotations
 
+from coe.errors import InvalidInput
 from coe.report.money import SAME, monthly
+from coe.report.speeds import TOLERANCE
+from coe.scheduler.request import PlanRequest
 from coe.scheduler.trials import untried_type
+from coe.simulator import verify
 from coe.types import Plan, Profiles
+
+_MAX_BUSY = 0.98
+"""A busier deployment may be overloaded, which a short simulation does not show in the latency."""
+
+
+def is_needless(plan: Plan, running: Plan, request: PlanRequest) -> bool:
+    """Return whether a plan only rearranges a fixed fleet that meets its SLO with the request's measurements.
+
+    Such a change saves nothing, and its new batch sizes and shares have not been measured.
+    """
+    is_certified = any(cascade.tiers == running.cascade.unmonitored.tiers for cascade in request.cascades)
+    if request.scaling is not None or not is_certified or _fleet_and_load(plan) != _fleet_and_load(running):
+        return False
+
+    # Times and shares may each rise by the tolerance before a check reacts.
+    rate_per_s = (1 + TOLERANCE) ** 2 * running.workload.rate_per_s
+    busier = running.model_copy(update={"workload": running.workload.model_copy(update={"rate_per_s": rate_per_s})})
+    try:
+        if verify.beyond_compiled(busier, request.profiles):
+            return False
+        verdict = verify.judged(busier, request.profiles, request.sample, busier.workload.latency_s)
+    except InvalidInput:  # the project has lost a model or a device
+        return False
+    return verdict.kept and verdict.busiest <= _MAX_BUSY
+
+
+def _fleet_and_load(plan: Plan) -> tuple[object, ...]:
+    nodes = {nodes.node_type: nodes.count for nodes in plan.nodes}
+    return nodes, plan.workload.rate_per_s, plan.workload.latency_s
 
 
 def missing_evidence(plan: Plan, running: Plan, estimates: Profiles) -> str:

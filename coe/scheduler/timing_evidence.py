@@ -13,7 +13,7 @@ from typing import NamedTuple
 import numpy as np
 
 from coe.report import formatting
-from coe.report.speeds import SIMILAR_FACTOR, Slowdown, Speed, measure_speeds
+from coe.report.speeds import SIMILAR_FACTOR, Speed, measure_speeds
 from coe.scheduler.corrections import assumed_slowdown, batch_curves, slowdown_at
 from coe.scheduler.evidence import HISTORY_S, ITEM_SIZE, MIN_TRAFFIC_S, ServedTraffic, latest, pooled, served_version
 from coe.scheduler.stored_timings import (
@@ -89,18 +89,20 @@ def _updated(
     sizes = batch_sizes_of(profile)
     assumed = np.full(len(sizes), unmeasured) if previous is None else slowdown_at(previous, profile, sizes)
 
-    # Times that were extrapolated from smaller batches are recomputed.
+    speeds = [period.speed for period in periods]
+    largest = max(max(speed.batch_range[1], round(speed.all_slowdowns[-1].batch_size)) for speed in speeds)
     known_up_to = 0 if previous is None else previous.batch_range[1]
-    prior = np.where(sizes <= known_up_to, assumed, np.minimum(assumed, unmeasured))
+
+    # Extrapolated times are recomputed, unless they came from larger batches than these.
+    is_kept = (sizes <= known_up_to) | (SIMILAR_FACTOR * largest < known_up_to)
+    prior = np.where(is_kept, assumed, np.minimum(assumed, unmeasured))
     by_period = np.array([_ratios(period, profile, sizes, assumed, prior) for period in periods])
     ratios, deciding = _lasting_ratios(periods, by_period, sizes, now_s)
 
     results = zip(deciding, ratios.tolist(), assumed.tolist(), strict=True)
     differs = any(speed.slowdowns[-1]._replace(factor=ratio).differs_from(before) for speed, ratio, before in results)
 
-    speeds = [period.speed for period in periods]
     is_inherited = periods[-1].former_estimate is not None
-    largest = max(max(speed.batch_range[1], round(speed.all_slowdowns[-1].batch_size)) for speed in speeds)
     full_sizes = {speed.placement.batch_size for speed in speeds if speed.has_full_batches}
 
     if previous is not None and not differs:
@@ -166,11 +168,10 @@ def _highest_lasting(values: FloatArray, durations_s: FloatArray, lasting_s: flo
 
 def _ratios(period: _Period, profile: Profile, sizes: FloatArray, assumed: FloatArray, prior: FloatArray) -> FloatArray:
     """Return one period's slowdown at each size, given those that plans assume so far."""
-    slowdowns = period.speed.all_slowdowns
-    measured_sizes = [slowdown.batch_size for slowdown in slowdowns]
+    measured_sizes = [slowdown.batch_size for slowdown in period.speed.all_slowdowns]
     expected = np.interp(measured_sizes, sizes, assumed)
 
-    factors = np.array(list(_likeliest_factors(slowdowns, expected)))
+    factors = np.array(list(_likeliest_factors(period.speed, expected)))
     if period.former_estimate is not None:
         factors = inherited_ratios(factors, factors * period.former_estimate)
     ratios = extended_ratios(profile, measured_sizes, factors, prior)
@@ -180,13 +181,14 @@ def _ratios(period: _Period, profile: Profile, sizes: FloatArray, assumed: Float
     return np.where(sizes > measured_sizes[-1], np.minimum(ratios, highest), ratios)
 
 
-def _likeliest_factors(slowdowns: Sequence[Slowdown], expected: FloatArray) -> Iterator[float]:
-    """Choose from the range that a shared device leaves open: a known speed-up, or the slowdown of smaller batches.
+def _likeliest_factors(speed: Speed, expected: FloatArray) -> Iterator[float]:
+    """Choose from the range that a shared device leaves open: what is known, with any slowdown of smaller batches.
 
-    An assumed slowdown must be shown again, or it would outlast its incident.
+    Clients' calls must show an assumed slowdown again, or it would outlast its incident.
     """
     excess = 1.0
-    for slowdown, known in zip(slowdowns, np.minimum(expected, 1.0).tolist(), strict=True):
+    for slowdown, assumed in zip(speed.all_slowdowns, expected.tolist(), strict=True):
+        known = assumed if slowdown is speed.timed_at_start else min(assumed, 1.0)
         factor = min(max(excess * known, slowdown.min_factor), slowdown.max_factor)
         excess = max(1.0, factor / known)
         yield factor

@@ -200,7 +200,7 @@ class Note(str):
         usd: For ``plan_change``, the monthly cost of the new plan.
         reasons: For ``plan_change``, the measurements that differ from the running plan's figures.
         changes_fleet: For ``plan_change``, whether the cascade, the replicas or the cost differ.
-        is_recommended: For ``plan_change``, whether it changes the fleet, and waits for no further evidence.
+        is_recommended: For ``plan_change``, whether the change is useful, and waits for no further evidence.
     """
 
     code: NoteCode

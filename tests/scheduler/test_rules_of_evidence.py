@@ -18,7 +18,7 @@ from coe.scheduler.automatic_target import automatic_targets
 from coe.scheduler.baseline import cheapest_single_model
 from coe.scheduler.corrections import batch_curves, corrected_profiles, seconds_at
 from coe.scheduler.evidence import ServedTraffic, served_version
-from coe.scheduler.plan_changes import missing_evidence
+from coe.scheduler.plan_changes import is_needless, missing_evidence
 from coe.scheduler.reach_evidence import current_reaches, has_seen_whole_cycle, largest_burst_per_s, updated_reaches
 from coe.scheduler.request import SPLIT
 from coe.scheduler.schedule import peak_plan, schedule
@@ -398,6 +398,15 @@ def test_slow_single_items_do_not_overwrite_the_full_batches_of_a_trial(planned)
         assert full_batch_s(estimates, timings) == pytest.approx(expected * FULL_S, rel=0.01)
 
 
+def test_small_batches_keep_the_slowdown_that_nearly_full_ones_have_shown(planned):
+    plan, estimates = planned
+    known = updated_timings((), [timed_hour(plan, 24, 1.5 * 24 / FULL * FULL_S)], estimates)
+
+    timings = updated_timings(known, [timed_hour(plan, 1, LAUNCH_S)], estimates)
+
+    assert full_batch_s(estimates, timings) == pytest.approx(1.5 * FULL_S, rel=0.01)
+
+
 def test_the_ambiguous_times_of_a_shared_vcpu_keep_what_is_known(planned):
     plan, estimates = planned
     small = plan.placements[0].model_copy(update={"share": 0.25, "batch_size": 64})
@@ -451,3 +460,14 @@ def test_a_measured_timing_keeps_a_margin_for_the_slowdown_that_a_check_ignores(
 
     measured = large_profile(estimates, timings)
     assert (measured.error_factor, measured.latency_margin) == (None, pytest.approx(1.1))
+
+
+def test_a_fleet_is_rearranged_only_if_its_plan_no_longer_suffices(planned):
+    request = request_of(planned)
+    running = schedule(request)
+    slower = replace(request, profiles=scaled_profiles(request.profiles, 2))
+
+    assert is_needless(planned[0], running, request)
+    assert not is_needless(planned[0], running, slower)
+    assert not is_needless(schedule(slower), running, request)
+    assert not is_needless(planned[0], running, request.for_single_models("large"))

@@ -25,7 +25,7 @@ from coe.report.pricing.timeline import is_autoscaled, is_stand_in
 from coe.report.speeds import TOLERANCE, is_deviation
 from coe.scheduler.automatic_target import AUTOMATIC_TARGET
 from coe.scheduler.corrections import batch_curves, corrected_profiles, describe_range, is_written, slowdown_at
-from coe.scheduler.plan_changes import describe_risk, missing_evidence
+from coe.scheduler.plan_changes import describe_risk, is_needless, missing_evidence
 from coe.scheduler.request import PlanRequest
 from coe.scheduler.schedule import schedule
 from coe.scheduler.stored_timings import shows_throughput
@@ -48,8 +48,7 @@ def replanning_notes(project: ProjectFolder, stages: Stages, plan: Plan, request
         reasons += _load_reasons(served, plan) if follows_ledger else ()
         reasons += _target_reasons(served, plan)
         if reasons or served.observations != plan.observations:
-            awaited = missing_evidence(plan, served, stages.timings.uncorrected_profiles())
-            yield _plan_change(served, plan, reasons, awaited)
+            yield _plan_change(served, plan, reasons, request, stages.timings.uncorrected_profiles())
 
     if plan.observations is not None:
         yield from _measured_notes(plan, plan.observations.timings)
@@ -62,7 +61,7 @@ def replanning_notes(project: ProjectFolder, stages: Stages, plan: Plan, request
 # --- The running plan and the new one ---
 
 
-def _plan_change(served: Plan, plan: Plan, reasons: Sequence[str], awaited: str) -> Note:
+def _plan_change(served: Plan, plan: Plan, reasons: Sequence[str], request: PlanRequest, estimates: Profiles) -> Note:
     running_usd, usd = monthly(served).usd, monthly(plan).usd
     is_same_cost = abs(usd - running_usd) <= SAME * running_usd
     running = f"Running plan: {dollars(running_usd)} a month, on {node_list(served)}."
@@ -81,9 +80,13 @@ def _plan_change(served: Plan, plan: Plan, reasons: Sequence[str], awaited: str)
     difference = "the same" if is_same_cost else difference
     new = f"New plan: {dollars(usd)} a month ({difference}), on {node_list(plan)}{cascade}."
     lines = [running, new, reason, *_resizing_steps(served, plan)]
-    if awaited:
-        lines.append(describe_risk(awaited))
-    return change("\n".join(lines), changes_fleet=True, is_recommended=not awaited)
+
+    objections = []
+    if missing := missing_evidence(plan, served, estimates):
+        objections.append(describe_risk(missing))
+    if is_needless(plan, served, request):
+        objections.append("The running plan still meets the SLO, so you need not deploy this one.")
+    return change("\n".join([*lines, *objections]), changes_fleet=True, is_recommended=not objections)
 
 
 def _resizing_steps(served: Plan, plan: Plan) -> Iterator[str]:
