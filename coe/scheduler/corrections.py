@@ -198,7 +198,7 @@ def _measured_profile(profile: Profile, observed: ObservedTiming) -> Profile:
 
 def with_measured_margin(profile: Profile) -> Profile:
     """Reduce an estimate's margin of error to the slowdown that a check would take for noise."""
-    noise_factor = profile.error_factor and min(profile.error_factor, 1 + TOLERANCE)
+    noise_factor = min(profile.error_factor, 1 + TOLERANCE) if profile.error_factor else profile.noise_factor
     return profile.model_copy(update={"error_factor": None, "noise_factor": noise_factor})
 
 

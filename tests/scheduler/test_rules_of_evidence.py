@@ -461,6 +461,9 @@ def test_a_measured_timing_keeps_a_margin_for_the_slowdown_that_a_check_ignores(
     measured = large_profile(estimates, timings)
     assert (measured.error_factor, measured.latency_margin) == (None, pytest.approx(1.1))
 
+    (in_a_report,) = corrected_profiles(Profiles(profiles=(measured,)), timings).profiles
+    assert in_a_report.latency_margin == measured.latency_margin
+
 
 def test_a_fleet_is_rearranged_only_if_its_plan_no_longer_suffices(planned):
     request = request_of(planned)
