@@ -45,10 +45,10 @@ ROUTER_QUERY_S, ROUTER_CALL_S = 0.10e-3, 0.20e-3
 cores of an AMD EPYC; `python -m benchmarks.service.router_time` measures them."""
 PROXY_QUERY_S = 0.08e-3
 """Seconds of a core of Serve's proxy for a query; measured likewise."""
-PYTHON_PROXY_QUERY_S = 1.5e-3
+PYTHON_PROXY_QUERY_S = 3.0e-3
 QUERY_S_BY_HTTP_PATH = {"asgi": 0.4e-3, "python_proxy": PYTHON_PROXY_QUERY_S}
-"""The replacements for `ROUTER_QUERY_S` on slower paths (assumed, not measured). The Python proxy has one core, and
-limits the router behind it to its own pace."""
+"""The replacements for `ROUTER_QUERY_S` on slower paths, from `python -m benchmarks.service.public_apis`. The Python
+proxy has one core, and limits the router behind it to its own pace."""
 REPLICA_CALL_S = 0.15e-3
 """Seconds of a replica to receive a batch and send its reply; measured likewise."""
 RECEIVE_S_PER_MB = {"binary": 1.3e-3, "json": 3.0e-3, "base64": 7.0e-3}
