@@ -9,6 +9,7 @@ import pytest
 import torch
 from onnxruntime.quantization import quantize_dynamic
 
+from coe.members.base import Runner
 from coe.members.checks.batch_effects import batch_effect_notes
 from coe.members.devices.assignment import CPU
 from coe.members.devices.fitness import RUNS, graph_fitness
@@ -133,3 +134,16 @@ def test_an_unfit_model_gets_a_gpu_only_by_its_placement(tmp_path, is_pinned):
 @pytest.mark.parametrize(("name", "codes"), [("time first", ["batch_dependent_model"]), ("gru", [])])
 def test_a_network_that_mixes_the_rows_of_a_batch_gets_a_warning(name, codes, tmp_path):
     assert [note.code for note in batch_effect_notes(*model_of(name, tmp_path), X)] == codes
+
+
+def test_a_custom_runner_still_reports_a_tensor_through_left_on_cpu():
+    class Custom(Runner):
+        predict = close = memory_gib = None
+
+        def load(self):
+            self.tensor = "mask"
+
+        def left_on_cpu(self, batch):
+            return super().left_on_cpu(batch) or self.tensor
+
+    assert Custom().gpu_fitness(np.zeros((2, 8))).reason == "mask stays on the CPU"
