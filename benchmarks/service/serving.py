@@ -128,7 +128,7 @@ def _phase(phase: str, clients: list[int], seconds: float) -> list[dict[str, Any
         if phase == DEFAULTS:
             with serve(_apps(NUMBERS[PAYLOAD])["composition"], "composition"):
                 targets = {DEFAULTS: Target("composition", requests_of(PAYLOAD, "/composition"))}
-                return _closed(targets, PAYLOAD, clients, seconds)
+                return measure_in_turns(targets, PAYLOAD, clients, seconds)
         for body in NUMBERS:
             apps = _apps(NUMBERS[body])
             if phase == BODIES:
@@ -141,7 +141,7 @@ def _phase(phase: str, clients: list[int], seconds: float) -> list[dict[str, Any
                 targets = {name: Target(name, requests_of(body, f"/{name}")) for name in apps}
                 if body != PAYLOAD:
                     targets["coe, binary tensors"] = Target("coe", requests_of(body, "/coe", is_binary=True))
-                rows += _closed(targets, body, clients if body == PAYLOAD else clients[1:2], seconds)
+                rows += measure_in_turns(targets, body, clients if body == PAYLOAD else clients[1:2], seconds)
                 if body == PAYLOAD:
                     reached = max(row["per s"] for row in rows if row["what"] == "coe")
                     rows.append(_open(targets["coe"], body, reached / 2, seconds))
@@ -160,7 +160,7 @@ def _tables(serve: Callable[..., Any], clients: list[int], seconds: float) -> li
             serving.enter_context(serve(partial(_service, plan), name))
             bodies = [json.dumps({"items": [{"input": row}]}).encode() for row in inputs]
             targets[name] = Target(name, [request_bytes(f"/{name}/predict", body) for body in bodies])
-        return _closed(targets, "20 columns", clients, seconds)
+        return measure_in_turns(targets, "20 columns", clients, seconds)
 
 
 def _ratios(row: Mapping[str, Any], rows: list[dict[str, Any]]) -> dict[str, Any]:
@@ -363,7 +363,9 @@ def requests_of(body: str, prefix: str = "", *, is_binary: bool = False) -> list
     ]
 
 
-def _closed(targets: Mapping[str, Target], body: str, clients: list[int], seconds: float) -> list[dict[str, Any]]:
+def measure_in_turns(
+    targets: Mapping[str, Target], body: str, clients: list[int], seconds: float
+) -> list[dict[str, Any]]:
     """A row per target and number of clients; the targets are asked in turns."""
     rows = []
     for target in targets.values():
