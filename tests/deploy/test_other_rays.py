@@ -111,16 +111,15 @@ def test_public_apis_show_when_a_node_of_an_autoscaler_joins(install, monkeypatc
 
     install("2.99.0")
     nodes = [entry("old")]
-    clock = SimpleNamespace(time=lambda: 100.0, monotonic=lambda: 0.0)
     monkeypatch.setattr("ray.nodes", lambda: nodes)
-    monkeypatch.setattr(cluster_reader, "time", clock)
+    monkeypatch.setattr(cluster_reader, "now_s", lambda: 100.0)
     monkeypatch.setattr(cluster_reader, "application_details", dict)
 
     reader = cluster_reader.PublicClusterReader("shop")
     reader.read_snapshot()
     nodes.append(entry("new"))
     reader.read_snapshot()
-    clock.time = lambda: 200.0
+    monkeypatch.setattr(cluster_reader, "now_s", lambda: 200.0)
     snapshot = reader.read_snapshot()
 
     assert {each.node.id: each.start_s for each in snapshot.nodes} == {"old": 0.0, "new": 100.0}

@@ -83,6 +83,14 @@ def test_the_automatic_target_follows_the_evidence(tmp_path, serve):
     assert "stays at 60%" in note_of(overloaded, "awaiting_evidence")
 
 
+def test_an_autoscaled_service_is_told_where_its_target_comes_from(tmp_path, serve):
+    write_project(tmp_path, scores(4000), GUARANTEE, "service: {scaling: true}\n")
+    project = edit(tmp_path, "p99:", "target_utilization: auto, p99:")
+    serve(project, project.plan(), hours=24)
+
+    assert "`load: ledger`" in note_of(project.check(), "awaiting_evidence")
+
+
 def test_a_quoted_trial_moves_the_plan_to_a_faster_type(tmp_path, serve, monkeypatch):
     folder = tmp_path / "shop"
     folder.mkdir()
