@@ -85,7 +85,7 @@ def _plan_change(served: Plan, plan: Plan, reasons: Sequence[str], request: Plan
     if missing := missing_evidence(plan, served, estimates):
         objections.append(describe_risk(missing))
     if is_needless(plan, served, request):
-        objections.append("The running plan still meets the SLO, so you need not deploy this one.")
+        objections.append("The running plan still meets the SLO, so the measurements alone need no deployment.")
     return change("\n".join([*lines, *objections]), changes_fleet=True, is_recommended=not objections)
 
 
