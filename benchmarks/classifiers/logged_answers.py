@@ -37,12 +37,16 @@ promise: {{differs: at most 2%, p99: 2 s, load: 1000/s}}
 
 def write_project(data: Path, folder: Path) -> None:
     """Write the project."""
-    from transformers import AutoTokenizer, LlamaConfig
-
     rows = pd.read_csv(data / "text_teachers/banking77_llm_answers.csv.gz").sample(4000, random_state=0)
     rows["answer"] = rows["gpt4"].str.contains("card").map({True: "Yes", False: "No"})
     rows[["text", "answer"]].to_csv(folder / "log.csv", index=False)
     (folder / "coe.yaml").write_text(PROJECT)
+    write_llama_config(folder)
+
+
+def write_llama_config(folder: Path) -> None:
+    """Write the model's configuration and tokenizer into the subfolder `llama-8b`."""
+    from transformers import AutoTokenizer, LlamaConfig
 
     LlamaConfig(
         architectures=["LlamaForCausalLM"],
