@@ -49,6 +49,8 @@ _WORK_PER_TUNING = 10
 
 _NOISE = 0.03
 """The fraction by which the simulated latencies of nearly equal layouts may differ."""
+_NARROW_MISS = 1.05
+"""Estimates cannot rank the neighbors of a layout that misses the SLO by less than this factor, so they are simulated."""
 _ESTIMATE_ERROR = 2.0
 """The factor by which the estimate may understate what a model gains from other replicas."""
 _MAX_THIRD_TYPE = 2
@@ -184,11 +186,29 @@ class FleetSearch:
             return True
 
         needed = {routers_for(self._candidate, layout) for layout in layouts}
+        if (closest := self._narrow_miss(layouts)) is not None:
+            if self._tune(self._candidate, nodes, list(self._layouts.neighbors(closest))):
+                return True
+            needed.add(self._problem.router_replicas + 1)  # each then collects smaller batches in a burst
+
         for routers in sorted(needed - {self._problem.router_replicas}):
             candidate, beside_routers = self._with_routers(routers)
             if self._tune(candidate, nodes, beside_routers.best(nodes)):
                 return True
         return False
+
+    def _narrow_miss(self, layouts: Sequence[Layout]) -> Layout | None:
+        """Return the first of some layouts that has narrowly missed the SLO, if any has."""
+        for layout in layouts:
+            for missed, missed_s in self._similar_misses(self._candidate, layout):
+                if missed == layout and missed_s <= _NARROW_MISS * self._problem.latency_s:
+                    return layout
+        return None
+
+    def _similar_misses(self, candidate: Candidate, layout: Layout) -> list[tuple[Layout, float]]:
+        """Return the list of the failed layouts whose slowest model has the same replicas, with their latencies."""
+        slowest = max(layout.values(), key=lambda allotment: allotment.estimate.latency_s)
+        return self._misses[candidate.problem.router_replicas, slowest.performance]
 
     def _layouts_with_routers(self, routers: int) -> tuple[Candidate, Layouts]:
         problem = with_routers(self._problem, routers, self._candidate.workload)
@@ -198,8 +218,7 @@ class FleetSearch:
     def _tune(self, candidate: Candidate, nodes: Nodes, layouts: Sequence[Layout]) -> bool:
         """Return whether any layout of a fleet is accepted. If it is the cheapest so far, it lowers the budget."""
         for layout in layouts:
-            slowest = max(layout.values(), key=lambda allotment: allotment.estimate.latency_s)
-            misses = self._misses[candidate.problem.router_replicas, slowest.performance]
+            misses = self._similar_misses(candidate, layout)
             if any(self._misses_too(layout, *miss) for miss in misses):
                 continue
 

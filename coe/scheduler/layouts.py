@@ -10,7 +10,7 @@ import math
 from collections.abc import Iterator, Mapping, Sequence
 from dataclasses import replace
 from functools import cache
-from itertools import chain, combinations, groupby
+from itertools import chain, combinations, groupby, permutations
 from typing import NamedTuple
 
 from coe.cost.capacity import SHARES
@@ -118,6 +118,18 @@ class Layouts:
             series = problem.columns[c].series
             deployments[series.member] += ((self._by_series[series], count),)
         return {member: self._allotment(member, used) for member, used in deployments.items()}
+
+    def neighbors(self, layout: Layout) -> Iterator[Layout]:
+        """Yield the layouts in which one model has handed the devices of one replica to another."""
+        for giver, taker in permutations(layout, 2):
+            *giver_rest, (given, giver_count) = layout[giver].deployments
+            *taker_rest, (taken, taker_count) = layout[taker].deployments
+            if giver_count == 1 or (given.pool, given.share) != (taken.pool, taken.share):
+                continue
+
+            moved = {giver: (*giver_rest, (given, giver_count - 1)), taker: (*taker_rest, (taken, taker_count + 1))}
+            if all(self._is_valid(member, used) for member, used in moved.items()):
+                yield {**layout, **{member: self._allotment(member, used) for member, used in moved.items()}}
 
     # --- The beam ---
 

@@ -88,3 +88,12 @@ def test_a_plan_of_three_tiers_is_proved_if_cheaper_nodes_are_too_slow_only_in_t
 
     assert (for_advice.solver.status, to_serve.solver.status) == ("gap", "proved")
     assert to_serve.best.solution.nodes == for_advice.best.solution.nodes == {"g4dn.xlarge": 1}
+
+
+@pytest.mark.slow
+def test_a_narrow_miss_moves_a_replica_before_it_rents_a_node():
+    request = draw_project(51_060).request
+    best = cheapest_fleet(request).best
+
+    # `benchmarks.planning.opponent` finds a layout on seven nodes.
+    assert best.solution.nodes == {"c7i.xlarge": 7}
