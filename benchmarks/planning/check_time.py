@@ -1,11 +1,13 @@
 """Time `coe check` on several projects, beside another checkout of coe.
 
-    python -m benchmarks.planning.check_time [--against CHECKOUT] [--only NAME ...] [--json OUT]
+    python -m benchmarks.planning.check_time [--against CHECKOUT] [--only NAME ... | --imagenet FOLDER] [--json OUT]
 
 The figures are CPU seconds of the whole command, with its imports. The starter is the project of `coe init`, with a
 large model that takes no time to run. The others have made-up models with given timings. Those with a number of rows
 and the searched ones search their cascade, and the rest have a written one. The starter and the searched projects are
 checked three times: first, unchanged, and after an edit of the load.
+
+With `--imagenet`, the searched projects replay real models instead; see `benchmarks.planning.recorded_project`.
 """
 
 from __future__ import annotations
@@ -26,6 +28,7 @@ import numpy as np
 import yaml
 
 from benchmarks.figures import publish
+from benchmarks.planning.recorded_project import write_recorded_project
 from tests.support.starter_case import write_quick_starter
 
 ROOT = Path(__file__).parents[2]
@@ -141,6 +144,16 @@ PROJECTS: dict[str, Callable[[Path], object]] = {
 }
 
 
+def recorded_projects(imagenet: Path) -> dict[str, Callable[[Path], object]]:
+    """Return the searched ones of `PROJECTS`, with recorded predictions."""
+    write = partial(write_recorded_project, imagenet=imagenet)
+    return {
+        "searched, 3 models": partial(write, models=3, machines=TWO_GPU_TYPES),
+        "searched, 6 models": partial(write, models=6, machines=TWO_GPU_TYPES),
+        "searched, 3 models, aws": partial(write, models=3, machines=["aws"]),
+    }
+
+
 def check_s(checkout: Path, project: Path) -> float | None:
     """Return the CPU seconds of `coe check`; None if it does not end within `LIMIT_S`."""
     environment = os.environ | {"PYTHONPATH": str(checkout), "COE_AGREE": "1", "OMP_NUM_THREADS": "1"}
@@ -163,11 +176,11 @@ def check_s(checkout: Path, project: Path) -> float | None:
     return round(after.children_user + after.children_system - before.children_user - before.children_system, 1)
 
 
-def measure(name: str, checkout: Path) -> Iterator[tuple[str, object, object]]:
-    """Yield the name, the CPU seconds and the plan's hourly rent for each check of one of `PROJECTS`."""
+def measure(name: str, write: Callable[[Path], object], checkout: Path) -> Iterator[tuple[str, object, object]]:
+    """Yield the name, the CPU seconds and the plan's hourly rent for each check of a project."""
     with tempfile.TemporaryDirectory() as temporary:
         folder = Path(temporary, "project")
-        PROJECTS[name](folder)
+        write(folder)
 
         def check(case: str) -> tuple[str, object, object]:
             seconds = check_s(checkout, folder)
@@ -177,7 +190,7 @@ def measure(name: str, checkout: Path) -> Iterator[tuple[str, object, object]]:
             return case, seconds, plan["cost"]["usd_per_hour_allocation"]
 
         yield check(name)
-        if name.startswith(("starter", "searched")):
+        if name.startswith(("starter", "searched")) and (folder / ".coe" / "plan.yaml").exists():
             yield check(f"{name}, unchanged")
 
             settings = folder / "coe.yaml"
@@ -189,7 +202,9 @@ def main() -> None:
     """Measure and publish."""
     parser = argparse.ArgumentParser(description=__doc__, formatter_class=argparse.RawDescriptionHelpFormatter)
     parser.add_argument("--against", type=Path, metavar="CHECKOUT")
-    parser.add_argument("--only", nargs="+", choices=list(PROJECTS), default=list(PROJECTS), metavar="NAME")
+    selection = parser.add_mutually_exclusive_group()
+    selection.add_argument("--imagenet", type=Path, metavar="FOLDER")
+    selection.add_argument("--only", nargs="+", choices=list(PROJECTS), default=list(PROJECTS), metavar="NAME")
     parser.add_argument("--json", metavar="OUT")
     args = parser.parse_args()
 
@@ -197,12 +212,13 @@ def main() -> None:
     if args.against:
         checkouts["other"] = args.against.resolve()
     for checkout in checkouts.values():
-        next(measure("starter", checkout))  # compiles the modules, the search and the simulator
+        next(measure("starter", write_quick_starter, checkout))  # compiles the modules, the search and the simulator
 
+    projects = recorded_projects(args.imagenet) if args.imagenet else {name: PROJECTS[name] for name in args.only}
     rows: dict[str, dict[str, object]] = {}
-    for name in args.only:
+    for name, write in projects.items():
         for label, checkout in checkouts.items():
-            for case, seconds, usd_per_hour in measure(name, checkout):
+            for case, seconds, usd_per_hour in measure(name, write, checkout):
                 print(f"{case}, {label}: {seconds} s", file=sys.stderr)
                 rows.setdefault(case, {"project": case}).update({f"{label}, s": seconds, f"{label}, $/h": usd_per_hour})
     publish("check_time", list(rows.values()), args.json)
