@@ -731,14 +731,6 @@ spec:
                     operator: NotIn
                     values:
                     - spot
-            podAffinity:
-              preferredDuringSchedulingIgnoredDuringExecution:
-              - weight: 100
-                podAffinityTerm:
-                  topologyKey: topology.kubernetes.io/zone
-                  labelSelector:
-                    matchLabels:
-                      coe.dev/service: digits
           tolerations:
           - key: nvidia.com/gpu
             operator: Exists
@@ -818,14 +810,6 @@ spec:
                     operator: NotIn
                     values:
                     - spot
-            podAffinity:
-              preferredDuringSchedulingIgnoredDuringExecution:
-              - weight: 100
-                podAffinityTerm:
-                  topologyKey: topology.kubernetes.io/zone
-                  labelSelector:
-                    matchLabels:
-                      coe.dev/service: digits
           tolerations:
           - key: nvidia.com/gpu
             operator: Exists

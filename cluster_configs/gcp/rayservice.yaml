@@ -699,14 +699,6 @@ spec:
                     operator: NotIn
                     values:
                     - 'true'
-            podAffinity:
-              preferredDuringSchedulingIgnoredDuringExecution:
-              - weight: 100
-                podAffinityTerm:
-                  topologyKey: topology.kubernetes.io/zone
-                  labelSelector:
-                    matchLabels:
-                      coe.dev/service: digits
           tolerations:
           - key: nvidia.com/gpu
             operator: Exists

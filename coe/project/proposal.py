@@ -207,10 +207,12 @@ def _deployment_lines(guarantee: str, latency: str) -> list[str]:
         "# On Kubernetes, drains spare the head pod and take one worker at a time. To keep the ledger when pods go, add",
         "# `ledger: {parquet: s3://BUCKET/FOLDER}`, or `ledger_volume: {storage_class: efs-sc}` under `kubernetes`.",
         "# Pods run without privileges; remove `restricted` if your image must run as root.",
+        "# Pods prefer one zone, which avoids transfer fees. Remove `prefer_one_zone` to let them spread over zones.",
         "# Only the planned models are uploaded, and none that holds a table or a secret if `.coeignore` names your data.",
         "# After a rollback, `coe up` keeps the restored release in every clone.",
         "service: {scaling: {max_cost: 3x}, degraded: reject, billing: {split: work}, strict_uploads: true, "
-        "shared_pin: true, kubernetes: {protect_head: true, budget_controller: true, restricted: true}}",
+        "shared_pin: true, "
+        "kubernetes: {protect_head: true, budget_controller: true, restricted: true, prefer_one_zone: true}}",
     ]
 
 

@@ -49,3 +49,5 @@ class KubernetesSettings(FrozenModel):
     """Use only known ports between pods, and list them in a headless Service, as Istio's mutual TLS requires."""
     eks_auto_mode: bool = False
     """Omit the label of EKS managed node groups from node affinities. EKS Auto Mode ignores pods that name it."""
+    prefer_one_zone: bool = False
+    """Let pods prefer the zone of the service's other pods, because traffic between zones is billed."""

@@ -32,6 +32,7 @@ PROGRAMS = Path(os.environ["KUBERNETES"]).resolve()
 GPU = "nvidia.com/gpu"
 EVERYTHING = {
     "protect_head": True,
+    "prefer_one_zone": True,
     "budget_controller": True,
     "fixed_ports": True,
     "ledger_volume": {"storage_class": "efs-sc"},

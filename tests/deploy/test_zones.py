@@ -1,15 +1,23 @@
-"""Pods prefer one zone, and a plan prices the traffic between zones."""
+"""Pods can prefer one zone, and a plan prices the traffic between zones."""
+
+from dataclasses import replace
 
 import pytest
 
 from coe.cost.network import zone_advice
 from coe.deploy.manifests.kuberay import ray_service
+from coe.types.kubernetes import KubernetesSettings
 from coe.types.workloads import Payload
 from tests.support.fleet_case import SETUP, aws_plan, shared_router_plan, snapshot
 
 
+def test_pods_may_spread_by_default():
+    assert "podAffinity" not in str(ray_service(aws_plan(), {"http_options": {"port": 8000}}, SETUP))
+
+
 def test_every_pod_prefers_the_zone_of_the_others():
-    cluster = ray_service(aws_plan(), {"http_options": {"port": 8000}}, SETUP)["spec"]["rayClusterConfig"]
+    setup = replace(SETUP, kubernetes=KubernetesSettings(prefer_one_zone=True))
+    cluster = ray_service(aws_plan(), {"http_options": {"port": 8000}}, setup)["spec"]["rayClusterConfig"]
     pods = [group["template"] for group in (cluster["headGroupSpec"], *cluster["workerGroupSpecs"])]
 
     for pod in pods:

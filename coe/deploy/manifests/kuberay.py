@@ -347,7 +347,7 @@ def _pod(
         "volumes": volumes or None,
         "securityContext": {"fsGroup": RAY_GROUP, "fsGroupChangePolicy": "OnRootMismatch"} if claim else None,
         "terminationGracePeriodSeconds": grace_s,
-        **node_selection(offer, {SERVICE_LABEL: cluster_name(plan)}, is_auto_mode=setup.kubernetes.eks_auto_mode),
+        **node_selection(offer, {SERVICE_LABEL: cluster_name(plan)}, setup.kubernetes),
     }
     metadata = {
         "labels": {**pod_selector(plan), **cost_tags(plan.name, setup.tags)},

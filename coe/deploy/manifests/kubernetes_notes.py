@@ -84,7 +84,10 @@ def _node_notes(plan: AnyPlan, serve: dict[str, Any], setup: ClusterSetup) -> It
             "(Karpenter or the Cluster Autoscaler)"
         )
     if isinstance(plan, Plan) and (advice := zone_advice(plan)):
-        yield f"pods prefer one zone, but only node pools in one zone ensure it. {advice}"
+        if setup.kubernetes.prefer_one_zone:
+            yield f"pods prefer one zone, but only node pools in one zone ensure it. {advice}"
+        else:
+            yield f"pods may spread over zones without `service: {{kubernetes: {{prefer_one_zone: true}}}}`. {advice}"
     if GRPC in service_ports(serve):
         yield f"KubeRay releases before March 2026 do not expose {GRPC}; with those, add a Service for that port"
 

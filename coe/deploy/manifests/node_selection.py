@@ -6,6 +6,7 @@ from coe.cluster.labels import NODE_TYPE_LABEL, label_value
 from coe.cost.mig import mig_profile
 from coe.deploy.manifests import Fields, provider_names, without_none
 from coe.types import Offer
+from coe.types.kubernetes import KubernetesSettings
 
 INSTANCE_LABEL = "node.kubernetes.io/instance-type"
 ZONE_LABEL = "topology.kubernetes.io/zone"
@@ -26,11 +27,15 @@ AKS_GPU_TAINT = {"key": "sku", "operator": "Equal", "value": "gpu"}
 """The taint that Azure's documentation puts on GPU node pools."""
 
 
-def node_selection(offer: Offer, service_labels: dict[str, str], *, is_auto_mode: bool = False) -> Fields:
+def node_selection(offer: Offer, service_labels: dict[str, str], settings: KubernetesSettings) -> Fields:
     """Return the fields of a pod's spec that select its node. All pods of the service have `service_labels`."""
+    affinity = _affinity(offer, is_auto_mode=settings.eks_auto_mode) or {}
+    if settings.prefer_one_zone:
+        affinity |= _zone_affinity(service_labels)
+
     fields = {
         "nodeSelector": _selector(offer),
-        "affinity": (_affinity(offer, is_auto_mode=is_auto_mode) or {}) | _zone_affinity(service_labels),
+        "affinity": affinity or None,
         "tolerations": tolerations(offer) or None,
     }
     return without_none(fields)

@@ -333,14 +333,6 @@ spec:
                     operator: NotIn
                     values:
                     - spot
-            podAffinity:
-              preferredDuringSchedulingIgnoredDuringExecution:
-              - weight: 100
-                podAffinityTerm:
-                  topologyKey: topology.kubernetes.io/zone
-                  labelSelector:
-                    matchLabels:
-                      coe.dev/service: example
     workerGroupSpecs:
     - groupName: g4dn-xlarge
       replicas: 1
@@ -416,14 +408,6 @@ spec:
                     operator: NotIn
                     values:
                     - spot
-            podAffinity:
-              preferredDuringSchedulingIgnoredDuringExecution:
-              - weight: 100
-                podAffinityTerm:
-                  topologyKey: topology.kubernetes.io/zone
-                  labelSelector:
-                    matchLabels:
-                      coe.dev/service: example
           tolerations:
           - key: nvidia.com/gpu
             operator: Exists
@@ -502,14 +486,6 @@ spec:
                     operator: NotIn
                     values:
                     - spot
-            podAffinity:
-              preferredDuringSchedulingIgnoredDuringExecution:
-              - weight: 100
-                podAffinityTerm:
-                  topologyKey: topology.kubernetes.io/zone
-                  labelSelector:
-                    matchLabels:
-                      coe.dev/service: example
           tolerations:
           - key: nvidia.com/gpu
             operator: Exists

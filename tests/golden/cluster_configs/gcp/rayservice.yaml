@@ -330,14 +330,6 @@ spec:
                     operator: NotIn
                     values:
                     - 'true'
-            podAffinity:
-              preferredDuringSchedulingIgnoredDuringExecution:
-              - weight: 100
-                podAffinityTerm:
-                  topologyKey: topology.kubernetes.io/zone
-                  labelSelector:
-                    matchLabels:
-                      coe.dev/service: example
     workerGroupSpecs:
     - groupName: g2-standard-4-spot
       replicas: 1
@@ -413,14 +405,6 @@ spec:
                     operator: In
                     values:
                     - 'true'
-            podAffinity:
-              preferredDuringSchedulingIgnoredDuringExecution:
-              - weight: 100
-                podAffinityTerm:
-                  topologyKey: topology.kubernetes.io/zone
-                  labelSelector:
-                    matchLabels:
-                      coe.dev/service: example
           tolerations:
           - key: nvidia.com/gpu
             operator: Exists
@@ -500,14 +484,6 @@ spec:
                     operator: NotIn
                     values:
                     - 'true'
-            podAffinity:
-              preferredDuringSchedulingIgnoredDuringExecution:
-              - weight: 100
-                podAffinityTerm:
-                  topologyKey: topology.kubernetes.io/zone
-                  labelSelector:
-                    matchLabels:
-                      coe.dev/service: example
           tolerations:
           - key: nvidia.com/gpu
             operator: Exists
