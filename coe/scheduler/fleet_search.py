@@ -50,7 +50,7 @@ _WORK_PER_TUNING = 10
 _NOISE = 0.03
 """The fraction by which the simulated latencies of nearly equal layouts may differ."""
 _NARROW_MISS = 1.05
-"""Estimates cannot rank the neighbors of a layout that misses the SLO by less than this factor, so they are simulated."""
+"""If a layout misses the SLO by less than this factor, its neighbors are simulated too."""
 _ESTIMATE_ERROR = 2.0
 """The factor by which the estimate may understate what a model gains from other replicas."""
 _MAX_THIRD_TYPE = 2

@@ -4,6 +4,7 @@ from __future__ import annotations
 
 import math
 from collections.abc import Iterator
+from dataclasses import replace
 
 from coe.cascade.answer_profile import answer_profile
 from coe.cascade.class_probabilities import scales_for_workload
@@ -29,6 +30,7 @@ from coe.types import Plan
 
 PINNED_UTILIZATIONS = (0.8, 0.95)
 """The utilizations that a fixed number of replicas may reach if the simulation meets the SLO. The default is 60%."""
+NO_MARGIN = "The plan meets its latency SLO only without the margin for noise in the measured times. Loosen the SLO."
 
 
 def schedule(request: PlanRequest) -> Plan:
@@ -142,6 +144,12 @@ def _widened_fleets(request: PlanRequest) -> Iterator[tuple[PlanRequest, FleetRe
         if rented.best is not None and rented.best.problem.router_replicas > request.max_router_nodes:
             yield extended, rented
 
+    if (exact := request.without_noise_margin()) is not None:
+        fleet = cheapest_fleet(exact, frees_gpus=True)
+        if fleet.solver is not None:
+            solver = fleet.solver.model_copy(update={"message": f"{fleet.solver.message} {NO_MARGIN}".strip()})
+            yield exact, replace(fleet, solver=solver)
+
 
 def _pinned_targets(request: PlanRequest) -> list[float]:
     """Return the higher target utilizations to try for fixed numbers of replicas, lowest first.
@@ -185,8 +193,8 @@ def _peak_plan(request: PlanRequest, best: PlacedCandidate, fleet: FleetResult) 
         solver = solver.model_copy(update={"message": f"{solver.message} {note}".strip()})
 
     fields = {"rejected": fleet.rejected, **baselines.plan_fields(best, request)}
-    if request.has_reasons:
-        fields["sensitivities"] = sensitivities(best, fleet.problem, request)
     if request.has_reasons and baselines.baseline is not None:
         fields["saving_steps"] = saving_steps(best, baselines.baseline, request)
+    if request.has_reasons and request.has_details:
+        fields["sensitivities"] = sensitivities(best, fleet.problem, request)
     return build_plan(best, request, solver).model_copy(update=fields)

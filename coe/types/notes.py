@@ -91,6 +91,7 @@ WarningCode = Literal[
     "image_memory",
     "serial_image_decoding",
     "slow_replicas",
+    "no_latency_margin",
     "needs_load_balancer",
     # The cost.
     "cheaper_single_model",

@@ -8,9 +8,12 @@ from benchmarks.planning.hard_projects import draw_project, timed_project
 from coe.planner import wider_search
 from coe.planner.batch_sizes import column_at, column_series
 from coe.planner.candidates import build_candidate, is_valid_without_slo
+from coe.project.classifiers.check.fleet_notes import margin_notes
 from coe.scheduler.fleet import cheapest_fleet
 from coe.scheduler.queueing import ReplicaType
+from coe.scheduler.schedule import schedule
 from coe.scheduler.sizing import ModelSizing
+from coe.types import BatchTiming
 
 ON_CPUS = {"large": {"core": {1: 0.08, 8: 0.6}}}
 
@@ -97,3 +100,15 @@ def test_a_narrow_miss_moves_a_replica_before_it_rents_a_node():
 
     # `benchmarks.planning.opponent` finds a layout on seven nodes.
     assert best.solution.nodes == {"c7i.xlarge": 7}
+
+
+@pytest.mark.slow
+@pytest.mark.parametrize(("slo_s", "codes"), [(1.08, ["no_latency_margin"]), (1.5, [])])
+def test_the_margin_of_a_measured_time_never_removes_the_only_plan(slo_s, codes):
+    request = timed_project({"large": {"core": {1: 1.0}}}, ["aws/c7i.2xlarge"], 1, slo_s).request
+    steady = (BatchTiming(batch_size=1, latency_p50_s=1.0, latency_p99_s=1.0),)
+    changes = {"noise_factor": 1.1, "timings": steady}
+    measured = tuple(profile.model_copy(update=changes) for profile in request.profiles.profiles)
+    plan = schedule(replace(request, profiles=request.profiles.model_copy(update={"profiles": measured})))
+
+    assert [note.code for note in margin_notes(plan)] == codes

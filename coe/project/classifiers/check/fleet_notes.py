@@ -18,6 +18,7 @@ from coe.router.scaling import (
 )
 from coe.scheduler.acceptance import describe_late, late_deployments
 from coe.scheduler.request import PlanRequest
+from coe.scheduler.schedule import NO_MARGIN
 from coe.scheduler.standbys import needs_standby
 from coe.types import SURVIVING_UTILISATION, Placement, Plan, Scaling
 from coe.types.hardware import ALWAYS_PAID
@@ -37,6 +38,12 @@ def late_replica_notes(plan: Plan, request: PlanRequest) -> Iterator[Note]:
             f"The plan meets the latency SLO in simulation, but {describe_late(late)}. "
             "To avoid that, allow more of the faster nodes under `machines`.",
         )
+
+
+def margin_notes(plan: Plan) -> Iterator[Note]:
+    """Yield a warning if a plan meets its SLO only at exactly the measured times."""
+    if NO_MARGIN in plan.solver.message:
+        yield Note("no_latency_margin", NO_MARGIN)
 
 
 def fleet_notes(plan: Plan, scaling: Scaling) -> Iterator[Note]:
