@@ -64,6 +64,8 @@ def measure(name: str, data: Path, work: Path) -> Iterator[dict[str, object]]:
     for load_per_s in LOADS_PER_S:
         write_settings(folder, classes, load_per_s)
         plan = coe.open(folder, log_step).plan()
+        certificate = plan.cascade.certificate
+        assert certificate is not None
         assert plan.baseline is not None
 
         rent_usd = HOURS_PER_MONTH * plan.cost.usd_per_hour_allocation
@@ -75,7 +77,7 @@ def measure(name: str, data: Path, work: Path) -> Iterator[dict[str, object]]:
             "baseline": round(baseline_usd),
             "share": f"{rent_usd / baseline_usd:.0%}",
             "escalated": f"{plan.stats.reach[-1]:.0%}",
-            "differs": f"{1 - plan.stats.accuracy:.1%}",
+            "differs": f"{certificate.losses / certificate.items:.1%}",
             "cascade": plan.cascade.in_words,
         }
         log(str(row))
