@@ -37,7 +37,7 @@ from coe.planner.relaxation import without_queues
 from coe.scheduler.acceptance import Judge
 from coe.scheduler.layouts import Layouts, Nodes
 from coe.scheduler.queueing import ReplicaType
-from coe.scheduler.sizing import Layout, routers_for
+from coe.scheduler.sizing import Layout, routers_for, slowest_model
 from coe.scheduler.tuning import Tuner
 from coe.types import FloatArray
 from coe.types.quotas import clamp_to_limits
@@ -49,7 +49,7 @@ _WORK_PER_TUNING = 10
 
 _NOISE = 0.03
 """The fraction by which the simulated latencies of nearly equal layouts may differ."""
-_NARROW_MISS = 1.05
+_NARROW_MISS = 1.2
 """If a layout misses the SLO by less than this factor, its neighbors are simulated too."""
 _ESTIMATE_ERROR = 2.0
 """The factor by which the estimate may understate what a model gains from other replicas."""
@@ -181,34 +181,32 @@ class FleetSearch:
             bisect_left(range(most), True, lo=1, key=passes)
 
     def _try(self, nodes: Nodes, layouts: Sequence[Layout]) -> bool:
-        """Return whether a fleet passes: with the fewest routers, or else with those that its batch sizes need."""
+        """Return whether a fleet passes: with the fewest routers, or else with those that its batch sizes need.
+
+        Further routers often lower the simulated latency, but partly because simulated queries take strict turns.
+        """
         if self._tune(self._candidate, nodes, layouts):
             return True
 
-        needed = {routers_for(self._candidate, layout) for layout in layouts}
-        if (closest := self._narrow_miss(layouts)) is not None:
-            if self._tune(self._candidate, nodes, list(self._layouts.neighbors(closest))):
-                return True
-            needed.add(self._problem.router_replicas + 1)  # each then collects smaller batches in a burst
+        narrow = filter(self._misses_narrowly, layouts)
+        neighbors = [neighbor for layout in narrow for neighbor in self._layouts.neighbors(layout)]
+        if self._tune(self._candidate, nodes, neighbors):
+            return True
 
+        needed = {routers_for(self._candidate, layout) for layout in layouts}
         for routers in sorted(needed - {self._problem.router_replicas}):
             candidate, beside_routers = self._with_routers(routers)
             if self._tune(candidate, nodes, beside_routers.best(nodes)):
                 return True
         return False
 
-    def _narrow_miss(self, layouts: Sequence[Layout]) -> Layout | None:
-        """Return the first of some layouts that has narrowly missed the SLO, if any has."""
-        for layout in layouts:
-            for missed, missed_s in self._similar_misses(self._candidate, layout):
-                if missed == layout and missed_s <= _NARROW_MISS * self._problem.latency_s:
-                    return layout
-        return None
+    def _misses_narrowly(self, layout: Layout) -> bool:
+        limit_s = _NARROW_MISS * self._problem.latency_s
+        return any(missed_s <= limit_s for _, missed_s in self._similar_misses(self._candidate, layout))
 
     def _similar_misses(self, candidate: Candidate, layout: Layout) -> list[tuple[Layout, float]]:
         """Return the list of the failed layouts whose slowest model has the same replicas, with their latencies."""
-        slowest = max(layout.values(), key=lambda allotment: allotment.estimate.latency_s)
-        return self._misses[candidate.problem.router_replicas, slowest.performance]
+        return self._misses[candidate.problem.router_replicas, layout[slowest_model(layout)].performance]
 
     def _layouts_with_routers(self, routers: int) -> tuple[Candidate, Layouts]:
         problem = with_routers(self._problem, routers, self._candidate.workload)

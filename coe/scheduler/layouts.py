@@ -10,7 +10,7 @@ import math
 from collections.abc import Iterator, Mapping, Sequence
 from dataclasses import replace
 from functools import cache
-from itertools import chain, combinations, groupby, permutations
+from itertools import chain, combinations, groupby, product
 from typing import NamedTuple
 
 from coe.cost.capacity import SHARES
@@ -20,7 +20,7 @@ from coe.planner.check import member_faults
 from coe.planner.columns import Series
 from coe.planner.problem import PlacementProblem, Solution
 from coe.scheduler.queueing import Deployments, Pool, ReplicaType
-from coe.scheduler.sizing import Allotment, Layout, ModelSizing
+from coe.scheduler.sizing import Allotment, Layout, ModelSizing, slowest_model
 
 MAX_ESTIMATE = 1.3
 """A layout is dropped if its estimated latency exceeds the SLO by this factor."""
@@ -120,8 +120,9 @@ class Layouts:
         return {member: self._allotment(member, used) for member, used in deployments.items()}
 
     def neighbors(self, layout: Layout) -> Iterator[Layout]:
-        """Yield the layouts in which one model has handed the devices of one replica to another."""
-        for giver, taker in permutations(layout, 2):
+        """Yield the layouts in which the slowest model has taken the devices of one replica from another."""
+        taker = slowest_model(layout)
+        for giver in (member for member in layout if member != taker):
             *giver_rest, (given, giver_count) = layout[giver].deployments
             *taker_rest, (taken, taker_count) = layout[taker].deployments
             if giver_count == 1 or (given.pool, given.share) != (taken.pool, taken.share):
@@ -225,18 +226,12 @@ class Layouts:
     def _rooms(self, member: str, free: _Free) -> list[Deployments]:
         """Return the most replicas that fit, for each largest share and each range of pools in order of their speed."""
         types = self.replica_types[member]
-
-        def one_item_s(entry: tuple[Pool, float]) -> float:
-            return round(types[entry[0]][0].batch_s[1], 9)
-
-        speeds = [list(group) for _, group in groupby(sorted(free, key=one_item_s), key=one_item_s)]
-        shares = {replica_type.share for pool, _ in free for replica_type in types[pool]}
+        shares = sorted({replica_type.share for pool, _ in free for replica_type in types[pool]}, reverse=True)
 
         rooms = []
-        for first, end in combinations(range(len(speeds) + 1), 2):
-            for max_share in sorted(shares, reverse=True):
-                filled = (_filled(types[pool], devices, max_share) for pool, devices in chain(*speeds[first:end]))
-                rooms.append(tuple(filter(None, filled)))
+        for pools, max_share in product(_pool_ranges(types, free), shares):
+            filled = (_filled(types[pool], devices, max_share) for pool, devices in pools)
+            rooms.append(tuple(filter(None, filled)))
         return list(dict.fromkeys(rooms))
 
     def _count_replicas(self, member: str, room: Deployments) -> list[Deployments]:
@@ -276,6 +271,22 @@ def balanced_solution(problem: PlacementProblem, replicas: Sequence[int]) -> Sol
         for c, column in enumerate(problem.columns)
     }
     return Solution(dict(enumerate(replicas)), flows_per_s, nodes={}, bound_usd_per_hour=0.0, proved=False)
+
+
+def _pool_ranges(types: Mapping[Pool, Sequence[ReplicaType]], free: _Free) -> Iterator[_Free]:
+    """Yield each range of pools in order of a model's time for one item.
+
+    GPUs that kernel launches limit have the same time, but not the same throughput. Either may be the one to leave to
+    another model, so they come in both orders.
+    """
+    for direction in (1, -1):
+        ranks = {
+            pool: (round(types[pool][0].batch_s[1], 9), direction * round(types[pool][0].full_per_s, 6))
+            for pool, _ in free
+        }
+        groups = [[entry for entry in free if ranks[entry[0]] == rank] for rank in sorted(set(ranks.values()))]
+        for first, end in combinations(range(len(groups) + 1), 2):
+            yield tuple(chain(*groups[first:end]))
 
 
 def _filled(types: Sequence[ReplicaType], devices: float, max_share: float) -> tuple[ReplicaType, int] | None:

@@ -133,6 +133,11 @@ class ModelSizing:
         return 1 + int(np.minimum(throughput_per_s, self._needed_per_s).argmax())
 
 
+def slowest_model(layout: Layout) -> str:
+    """Return the model with the highest estimated latency."""
+    return max(layout, key=lambda member: layout[member].estimate.latency_s)
+
+
 def tier_batch_sizes(problem: PlacementProblem, layout: Layout) -> tuple[int, ...]:
     """Return the batch size at which each tier was rated. Its models share one."""
     tiers = map(problem.members_of, range(problem.tiers))

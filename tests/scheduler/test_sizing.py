@@ -10,6 +10,7 @@ from coe.planner.batch_sizes import column_at, column_series
 from coe.planner.candidates import build_candidate, is_valid_without_slo
 from coe.project.classifiers.check.fleet_notes import margin_notes
 from coe.scheduler.fleet import cheapest_fleet
+from coe.scheduler.layouts import Layouts
 from coe.scheduler.queueing import ReplicaType
 from coe.scheduler.schedule import schedule
 from coe.scheduler.sizing import ModelSizing
@@ -112,3 +113,15 @@ def test_the_margin_of_a_measured_time_never_removes_the_only_plan(slo_s, codes)
     plan = schedule(replace(request, profiles=request.profiles.model_copy(update={"profiles": measured})))
 
     assert [note.code for note in margin_notes(plan)] == codes
+
+
+@pytest.mark.slow
+def test_a_light_model_leaves_the_faster_of_two_launch_bound_gpus_to_the_heavy_one():
+    small = {"L4": {1: 0.01, 64: 0.04}, "A10G": {1: 0.01, 64: 0.03}}
+    large = {"L4": {1: 0.02, 64: 0.4}, "A10G": {1: 0.02, 64: 0.1}}
+    project = timed_project({"small": small, "large": large}, ["aws/g5.xlarge", "aws/g6.xlarge"], 800, 0.5)
+    candidate = build_candidate(project.cascade, project.request)
+
+    best, *_ = Layouts(candidate.problem, [0.5, 0.5], candidate.late_shares).best({"g5.xlarge": 1, "g6.xlarge": 1})
+
+    assert [pool.node_type for model in ("small", "large") for pool in best[model].pools] == ["g6.xlarge", "g5.xlarge"]
