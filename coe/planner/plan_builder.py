@@ -68,12 +68,13 @@ def build_plan(best: PlacedCandidate, inputs: PlanningInputs, solver: SolverRepo
     latencies_s = _tier_latencies_s(best)
     unused_lines = idle_lines(inputs.prices.offers, best.solution.nodes)
     unproved = SolverReport(status="gap", usd_per_hour=best.allocation_usd_per_hour, bound_usd_per_hour=0, candidates=1)
+    chosen = {"target_utilisation": best.problem.target_utilisation, "batch_wait_s": best.problem.batch_wait_s}
 
     return Plan(
         name="plan",
         # The record of the rows that the cascade was chosen on is large, and the service does not need it.
         cascade=best.cascade.model_copy(update={"chosen_on": ()}),
-        workload=inputs.workload.model_copy(update={"target_utilisation": best.problem.target_utilisation}),
+        workload=inputs.workload.model_copy(update=chosen),
         stats=best.stats,
         pool=inputs.pool.model_copy(update={"members": _members_with_fingerprints(best.cascade, inputs)}),
         placements=placements,

@@ -209,7 +209,9 @@ def _performance_key(placed: PlacedCandidate) -> Hashable:
         speed = (column.batch_size, column.full_per_s, column.latency_s, column.min_latency_s)
         neighbors = gpu_types.setdefault(column.offer.node_type, len(gpu_types)) if column.shares_gpu else None
         deployments.append((column.member, replicas, placed.solution.flows_per_s[c], speed, neighbors))
-    return placed.cascade.tiers, problem.router_replicas, tuple(deployments), tuple(_slowdown_factors(placed))
+
+    routers = (problem.router_replicas, problem.batch_wait_s)
+    return placed.cascade.tiers, routers, tuple(deployments), tuple(_slowdown_factors(placed))
 
 
 def _latency_s(plan: Plan, network: Network, load: QueryLoad) -> float:

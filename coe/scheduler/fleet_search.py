@@ -49,8 +49,11 @@ _WORK_PER_TUNING = 10
 
 _NOISE = 0.03
 """The fraction by which the simulated latencies of nearly equal layouts may differ."""
-_NARROW_MISS = 1.2
-"""If a layout misses the SLO by less than this factor, its neighbors are simulated too."""
+_NARROW_MISS = 1.3
+"""If a layout misses the SLO by less than this factor, its neighbors and shorter waits are simulated too."""
+_SHORT_WAITS_S = (0.002, 0.001)
+"""The waits for a batch to try after the workload's. An event loop's timers count whole milliseconds."""
+_SHORT_WAIT_LAYOUTS = 2
 _ESTIMATE_ERROR = 2.0
 """The factor by which the estimate may understate what a model gains from other replicas."""
 _MAX_THIRD_TYPE = 2
@@ -107,7 +110,7 @@ class FleetSearch:
         self._budgets_s = region.max_latency_s
 
         self._layouts = Layouts(self._problem, self._budgets_s, candidate.late_shares)
-        self._with_routers = cache(self._layouts_with_routers)
+        self._variant = cache(self._build_variant)
 
     def cheapest(self, relaxed: PlacedCandidate, max_types: int) -> PlacedCandidate | None:
         """Return the cheapest placement that the simulator accepts, or None if no fleet within the budget passes.
@@ -181,36 +184,52 @@ class FleetSearch:
             bisect_left(range(most), True, lo=1, key=passes)
 
     def _try(self, nodes: Nodes, layouts: Sequence[Layout]) -> bool:
-        """Return whether a fleet passes: with the fewest routers, or else with those that its batch sizes need.
-
-        Further routers often lower the simulated latency, but partly because simulated queries take strict turns.
-        """
-        if self._tune(self._candidate, nodes, layouts):
-            return True
-
-        narrow = filter(self._misses_narrowly, layouts)
-        neighbors = [neighbor for layout in narrow for neighbor in self._layouts.neighbors(layout)]
-        if self._tune(self._candidate, nodes, neighbors):
+        """Return whether a fleet passes: with the fewest routers, or else with those that its batch sizes need."""
+        problem = self._problem
+        if self._tune_with_waits(self._candidate, nodes, layouts):
             return True
 
         needed = {routers_for(self._candidate, layout) for layout in layouts}
-        for routers in sorted(needed - {self._problem.router_replicas}):
-            candidate, beside_routers = self._with_routers(routers)
-            if self._tune(candidate, nodes, beside_routers.best(nodes)):
+        for routers in sorted(needed - {problem.router_replicas}):
+            candidate, beside_routers = self._variant(routers, problem.batch_wait_s)
+            if self._tune_with_waits(candidate, nodes, beside_routers.best(nodes)):
                 return True
         return False
 
-    def _misses_narrowly(self, layout: Layout) -> bool:
+    def _tune_with_waits(self, candidate: Candidate, nodes: Nodes, layouts: Sequence[Layout]) -> bool:
+        """Return whether a layout passes, or after a narrow miss, one of its neighbors or a shorter wait.
+
+        At twice the load, a router collects twice as large a batch while it waits, and that batch may be too slow.
+        """
+        if self._tune(candidate, nodes, layouts):
+            return True
+
+        narrow = [layout for layout in layouts if self._misses_narrowly(candidate, layout)]
+        neighbors = [neighbor for layout in narrow for neighbor in self._layouts.neighbors(layout)]
+        if self._tune(candidate, nodes, neighbors):
+            return True
+
+        # A written placement may be the copy of a plan that needed a shorter wait.
+        wait_s = next((wait_s for wait_s in _SHORT_WAITS_S if wait_s < candidate.problem.batch_wait_s), None)
+        if wait_s is None or not (narrow or self._problem.counted):
+            return False
+
+        variant, with_wait = self._variant(candidate.problem.router_replicas, wait_s)
+        return self._tune_with_waits(variant, nodes, with_wait.best(nodes)[:_SHORT_WAIT_LAYOUTS])
+
+    def _misses_narrowly(self, candidate: Candidate, layout: Layout) -> bool:
         limit_s = _NARROW_MISS * self._problem.latency_s
-        return any(missed_s <= limit_s for _, missed_s in self._similar_misses(self._candidate, layout))
+        return any(missed_s <= limit_s for _, missed_s in self._similar_misses(candidate, layout))
 
     def _similar_misses(self, candidate: Candidate, layout: Layout) -> list[tuple[Layout, float]]:
         """Return the list of the failed layouts whose slowest model has the same replicas, with their latencies."""
-        return self._misses[candidate.problem.router_replicas, layout[slowest_model(layout)].performance]
+        problem = candidate.problem
+        return self._misses[problem.router_replicas, problem.batch_wait_s, layout[slowest_model(layout)].performance]
 
-    def _layouts_with_routers(self, routers: int) -> tuple[Candidate, Layouts]:
-        problem = with_routers(self._problem, routers, self._candidate.workload)
-        candidate = replace(self._candidate, problem=problem)
+    def _build_variant(self, routers: int, wait_s: float) -> tuple[Candidate, Layouts]:
+        workload = self._candidate.workload.model_copy(update={"batch_wait_s": wait_s})
+        problem = with_routers(replace(self._problem, batch_wait_s=wait_s), routers, workload)
+        candidate = replace(self._candidate, problem=problem, workload=workload)
         return candidate, Layouts(problem, self._budgets_s, candidate.late_shares)
 
     def _tune(self, candidate: Candidate, nodes: Nodes, layouts: Sequence[Layout]) -> bool:

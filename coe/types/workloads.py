@@ -171,7 +171,7 @@ class Workload(ExtendedModel):
             them.
         delta: The accuracy and recall guarantees hold jointly with confidence 1 - delta.
         target_utilisation: The maximum mean utilization of a replica.
-        batch_wait_s: The maximum time that the router waits for a batch to fill.
+        batch_wait_s: The maximum time that the router waits for a batch to fill. A plan may have a shorter one.
         hedge_after: Hedge a call on an idle replica once it takes this multiple of its planned time. The first response
             is used, and both are billed. A batch may queue behind another, so values below 2 hedge more than necessary.
             None disables hedging.

@@ -2,18 +2,22 @@
 
 from dataclasses import replace
 
+import numpy as np
 import pytest
 
 from benchmarks.planning.hard_projects import draw_project, timed_project
 from coe.planner import wider_search
 from coe.planner.batch_sizes import column_at, column_series
 from coe.planner.candidates import build_candidate, is_valid_without_slo
+from coe.planner.pins import Pin
 from coe.project.classifiers.check.fleet_notes import margin_notes
 from coe.scheduler.fleet import cheapest_fleet
 from coe.scheduler.layouts import Layouts
 from coe.scheduler.queueing import ReplicaType
 from coe.scheduler.schedule import schedule
 from coe.scheduler.sizing import ModelSizing
+from coe.simulator.router_run import run_routers
+from coe.simulator.verify import verdict
 from coe.types import BatchTiming
 
 ON_CPUS = {"large": {"core": {1: 0.08, 8: 0.6}}}
@@ -125,3 +129,21 @@ def test_a_light_model_leaves_the_faster_of_two_launch_bound_gpus_to_the_heavy_o
     best, *_ = Layouts(candidate.problem, [0.5, 0.5], candidate.late_shares).best({"g5.xlarge": 1, "g6.xlarge": 1})
 
     assert [pool.node_type for model in ("small", "large") for pool in best[model].pools] == ["g6.xlarge", "g5.xlarge"]
+
+
+@pytest.mark.slow
+def test_twice_the_load_gets_a_shorter_wait_instead_of_more_than_twice_the_nodes():
+    timings = {"large": {"A10G": {1: 0.01108, 4: 0.04131, 16: 0.16223, 64: 0.64592}}}
+    request = timed_project(timings, ["aws/g5.xlarge"], 704.5, 0.086).request.for_price_only()
+    single, double = schedule(request.at_load(352.25)), schedule(request)
+
+    assert (single.workload.batch_wait_s, double.workload.batch_wait_s) == (0.005, 0.002)
+    assert double.node_counts["g5.xlarge"] == 2 * single.node_counts["g5.xlarge"]
+
+    # The router's own code agrees with the search's simulator.
+    arrival_s = np.random.default_rng(0).exponential(1 / 704.5, 10_000).cumsum()
+    assert verdict([run_routers(double, request.profiles, request.sample, arrival_s).figures], double.workload).kept
+
+    (placed,) = double.placements
+    pin = Pin("large", frozenset({placed.node_type}), placed.replicas, placed.share, placed.batch_size)
+    assert schedule(replace(request, pins=(pin,))).workload == double.workload
