@@ -51,8 +51,8 @@ _NOISE = 0.03
 """The fraction by which the simulated latencies of nearly equal layouts may differ."""
 _NARROW_MISS = 1.3
 """If a layout misses the SLO by less than this factor, its neighbors and shorter waits are simulated too."""
-_SHORT_WAITS_S = (0.002, 0.001)
-"""The waits for a batch to try after the workload's. An event loop's timers count whole milliseconds."""
+_SHORT_WAITS_S = (0.001, 0.0)
+"""The waits for a batch to try after the workload's. Without any wait, routers make the most calls."""
 _SHORT_WAIT_LAYOUTS = 2
 _ESTIMATE_ERROR = 2.0
 """The factor by which the estimate may understate what a model gains from other replicas."""
@@ -197,7 +197,7 @@ class FleetSearch:
         return False
 
     def _tune_with_waits(self, candidate: Candidate, nodes: Nodes, layouts: Sequence[Layout]) -> bool:
-        """Return whether a layout passes, or after a narrow miss, one of its neighbors or a shorter wait.
+        """Return whether a layout passes, or else the neighbor of a narrow miss, or a layout with a shorter wait.
 
         At twice the load, a router collects twice as large a batch while it waits, and that batch may be too slow.
         """
@@ -209,13 +209,14 @@ class FleetSearch:
         if self._tune(candidate, nodes, neighbors):
             return True
 
-        # A written placement may be the copy of a plan that needed a shorter wait.
         wait_s = next((wait_s for wait_s in _SHORT_WAITS_S if wait_s < candidate.problem.batch_wait_s), None)
-        if wait_s is None or not (narrow or self._problem.counted):
+        if wait_s is None or not layouts:
             return False
 
+        # A written placement may be the copy of a plan that needed a shorter wait.
         variant, with_wait = self._variant(candidate.problem.router_replicas, wait_s)
-        return self._tune_with_waits(variant, nodes, with_wait.best(nodes)[:_SHORT_WAIT_LAYOUTS])
+        may_gain = bool(narrow or self._problem.counted) or any(map(with_wait.is_faster, layouts))
+        return may_gain and self._tune_with_waits(variant, nodes, with_wait.best(nodes)[:_SHORT_WAIT_LAYOUTS])
 
     def _misses_narrowly(self, candidate: Candidate, layout: Layout) -> bool:
         limit_s = _NARROW_MISS * self._problem.latency_s

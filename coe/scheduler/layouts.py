@@ -119,6 +119,13 @@ class Layouts:
             deployments[series.member] += ((self._by_series[series], count),)
         return {member: self._allotment(member, used) for member, used in deployments.items()}
 
+    def is_faster(self, layout: Layout) -> bool:
+        """Return whether the slowest model in the layout of a similar problem has a lower estimate in this one."""
+        member = slowest_model(layout)
+        return (
+            self._allotment(member, layout[member].deployments).estimate.latency_s < layout[member].estimate.latency_s
+        )
+
     def neighbors(self, layout: Layout) -> Iterator[Layout]:
         """Yield the layouts in which the slowest model has taken the devices of one replica from another."""
         taker = slowest_model(layout)

@@ -137,7 +137,7 @@ def test_twice_the_load_gets_a_shorter_wait_instead_of_more_than_twice_the_nodes
     request = timed_project(timings, ["aws/g5.xlarge"], 704.5, 0.086).request.for_price_only()
     single, double = schedule(request.at_load(352.25)), schedule(request)
 
-    assert (single.workload.batch_wait_s, double.workload.batch_wait_s) == (0.005, 0.002)
+    assert (single.workload.batch_wait_s, double.workload.batch_wait_s) == (0.005, 0.001)
     assert double.node_counts["g5.xlarge"] == 2 * single.node_counts["g5.xlarge"]
 
     # The router's own code agrees with the search's simulator.
@@ -147,3 +147,13 @@ def test_twice_the_load_gets_a_shorter_wait_instead_of_more_than_twice_the_nodes
     (placed,) = double.placements
     pin = Pin("large", frozenset({placed.node_type}), placed.replicas, placed.share, placed.batch_size)
     assert schedule(replace(request, pins=(pin,))).workload == double.workload
+
+
+@pytest.mark.slow
+def test_the_routers_own_code_meets_the_slo_of_a_plan_without_a_wait():
+    request = draw_project(80_030).request.for_price_only()
+    plan = schedule(request.at_load(2 * request.workload.rate_per_s))
+    arrival_s = np.random.default_rng(0).exponential(1 / plan.workload.rate_per_s, 10_000).cumsum()
+
+    assert plan.workload.batch_wait_s == 0
+    assert verdict([run_routers(plan, request.profiles, request.sample, arrival_s).figures], plan.workload).kept
