@@ -28,6 +28,7 @@ from itertools import chain, combinations
 
 import numpy as np
 
+from coe.cost.capacity import routers_needed
 from coe.cost.model import SECONDS_PER_HOUR
 from coe.planner.branch_and_bound import USD_TOLERANCE
 from coe.planner.candidates import Candidate, PlacedCandidate, with_routers
@@ -111,6 +112,7 @@ class FleetSearch:
 
         self._layouts = Layouts(self._problem, self._budgets_s, candidate.late_shares)
         self._variant = cache(self._build_variant)
+        self._short_waits = cache(self._list_short_waits)
 
     def cheapest(self, relaxed: PlacedCandidate, max_types: int) -> PlacedCandidate | None:
         """Return the cheapest placement that the simulator accepts, or None if no fleet within the budget passes.
@@ -173,7 +175,7 @@ class FleetSearch:
             is_too_cheap = self._usd_per_hour(completed) + self._max_fees_usd_per_hour < self._min_usd_per_hour
             if is_too_cheap or _supply_of(completed).min() < 1:
                 return False
-            if not self._layouts.is_promising(nodes):
+            if not self._is_promising(nodes):
                 return False
 
             self._work += 1
@@ -197,26 +199,46 @@ class FleetSearch:
         return False
 
     def _tune_with_waits(self, candidate: Candidate, nodes: Nodes, layouts: Sequence[Layout]) -> bool:
-        """Return whether a layout passes, or else the neighbor of a narrow miss, or a layout with a shorter wait.
+        """Return whether a fleet passes with the workload's wait for batches, or else with a shorter one.
 
         At twice the load, a router collects twice as large a batch while it waits, and that batch may be too slow.
         """
+        if self._tune_with_neighbors(candidate, nodes, layouts):
+            return True
+
+        # A written placement may be the copy of a plan that needed a shorter wait.
+        is_narrow = any(self._misses_narrowly(candidate, layout) for layout in layouts)
+        may_gain = is_narrow or bool(self._problem.counted) or not self._layouts.is_promising(nodes)
+
+        return any(
+            self._tune_with_neighbors(variant, nodes, with_wait.best(nodes)[:_SHORT_WAIT_LAYOUTS])
+            for variant, with_wait in self._short_waits(candidate.problem.router_replicas)
+            if may_gain or any(map(with_wait.is_faster, layouts))
+        )
+
+    def _tune_with_neighbors(self, candidate: Candidate, nodes: Nodes, layouts: Sequence[Layout]) -> bool:
+        """Return whether a layout passes, or else the neighbor of one that misses narrowly."""
         if self._tune(candidate, nodes, layouts):
             return True
 
         narrow = [layout for layout in layouts if self._misses_narrowly(candidate, layout)]
         neighbors = [neighbor for layout in narrow for neighbor in self._layouts.neighbors(layout)]
-        if self._tune(candidate, nodes, neighbors):
-            return True
+        return self._tune(candidate, nodes, neighbors)
 
-        wait_s = next((wait_s for wait_s in _SHORT_WAITS_S if wait_s < candidate.problem.batch_wait_s), None)
-        if wait_s is None or not layouts:
-            return False
+    def _is_promising(self, nodes: Nodes) -> bool:
+        shortest = self._short_waits(self._problem.router_replicas)[-1:]
+        return self._layouts.is_promising(nodes) or any(with_wait.is_promising(nodes) for _, with_wait in shortest)
 
-        # A written placement may be the copy of a plan that needed a shorter wait.
-        variant, with_wait = self._variant(candidate.problem.router_replicas, wait_s)
-        may_gain = bool(narrow or self._problem.counted) or any(map(with_wait.is_faster, layouts))
-        return may_gain and self._tune_with_waits(variant, nodes, with_wait.best(nodes)[:_SHORT_WAIT_LAYOUTS])
+    def _list_short_waits(self, routers: int) -> list[tuple[Candidate, Layouts]]:
+        """Return the variants with the shorter waits at which these routers can still make all calls."""
+        problem = self._problem
+        largest = max(column.batch_size for column in problem.columns)
+        loads = [(rate_per_s, largest) for rate_per_s in problem.demand_per_s.values()]
+
+        variants = (self._variant(routers, wait_s) for wait_s in _SHORT_WAITS_S if wait_s < problem.batch_wait_s)
+        return [
+            (variant, layouts) for variant, layouts in variants if routers_needed(variant.workload, loads) <= routers
+        ]
 
     def _misses_narrowly(self, candidate: Candidate, layout: Layout) -> bool:
         limit_s = _NARROW_MISS * self._problem.latency_s
