@@ -57,7 +57,7 @@ docs: setup
 	$(BIN)/python -m docs.examples
 	NO_MKDOCS_2_WARNING=1 $(BIN)/mkdocs build --strict
 
-# Run the commands of docs/benchmarks.md. ONLY=name selects some. `make -j bench-data bench` must download first.
+# Run the benchmarks. ONLY=name selects some. `make -j bench-data bench` must download first.
 bench: setup $(filter bench-data,$(MAKECMDGOALS))
 	$(BIN)/python -m benchmarks.run $(if $(DATA),--data "$(DATA)") $(if $(ONLY),--only $(ONLY))
 

@@ -1,8 +1,8 @@
-"""Run the commands that docs/benchmarks.md quotes, one after another. `make bench` calls this.
+"""Run the commands of docs/benchmarks.md and benchmarks/README.md in turn. `make bench` calls this.
 
     python -m benchmarks.run [--data FOLDER] [--only NAME ...] [--list] [--out FOLDER]
 
-The commands are the lines of the page's `sh` blocks. `--only` selects them by the last part of their module's name, or
+The commands are the lines of the pages' `sh` blocks. `--only` selects them by the last part of their module's name, or
 by the comment `# ONLY=NAME` if a line has one. `make bench-data` fills the default data folder.
 
 A command is skipped if a data folder, a package or an environment variable that it needs is missing. The summary lists
@@ -25,6 +25,7 @@ from string import Template
 
 ROOT = Path(__file__).parents[1]
 PAGE = ROOT / "docs/benchmarks.md"
+README = ROOT / "benchmarks/README.md"
 PREFIX = ["python", "-m"]
 DEFAULT_DATA = Path(".cache/data")
 
@@ -147,9 +148,14 @@ def commands(page: str) -> list[Command]:
     return [Command(line) for line in dict.fromkeys(lines) if line.split()[:2] == PREFIX]
 
 
-def main(argv: list[str] | None = None, page: Path = PAGE) -> int:
-    """Run the page's commands and print the summary."""
-    every = commands(page.read_text(encoding="utf-8"))
+def read_commands(*pages: Path) -> list[Command]:
+    """Return the commands of some pages; by default, those of all benchmarks."""
+    return commands("\n".join(page.read_text(encoding="utf-8") for page in pages or (PAGE, README)))
+
+
+def main(argv: list[str] | None = None, *pages: Path) -> int:
+    """Run the pages' commands and print the summary."""
+    every = read_commands(*pages)
     parser = argparse.ArgumentParser(description=__doc__, formatter_class=argparse.RawDescriptionHelpFormatter)
     parser.add_argument("--data", type=Path, help=f"$DATA, the folder of the data sets (default: {DEFAULT_DATA})")
     parser.add_argument(

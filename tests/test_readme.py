@@ -50,12 +50,10 @@ def test_each_result_and_its_range_are_those_of_the_section_that_it_links_to(row
     assert figure in linked_section(row)
 
 
-@each_row
-def test_each_result_is_of_the_release_that_the_readme_names(row: str) -> None:
+def test_all_figures_are_of_the_release_that_the_readme_names() -> None:
     (release,) = re.findall(r"figures are of release (\d+\.\d+\.\d+)", README)
 
-    assert f"\nFigures are of release {release}, unless" in BENCHMARKS
-    assert set(re.findall(r"[Rr]elease (\d+\.\d+\.\d+)", linked_section(row))) <= {release}
+    assert re.findall(r"[Ff]igures (?:are )?of release (\d+\.\d+\.\d+)", BENCHMARKS) == [release]
 
 
 def test_the_results_include_a_measurement_and_a_workload_without_a_saving() -> None:

@@ -99,7 +99,7 @@ def _describe(files: Sequence[PinnedFile]) -> str:
 
 def main(argv: list[str] | None = None) -> int:
     """Build the selected data sets, and return 1 if one of them fails."""
-    commands = run.commands(run.PAGE.read_text(encoding="utf-8"))
+    commands = run.read_commands()
     names = [*DATA_SETS, *sorted({command.name for command in commands} - set(DATA_SETS))]
     parser = argparse.ArgumentParser(description=__doc__, formatter_class=argparse.RawDescriptionHelpFormatter)
     parser.add_argument("--data", type=Path, default=run.DEFAULT_DATA, help="the output folder (default: %(default)s)")

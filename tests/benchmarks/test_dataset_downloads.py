@@ -17,7 +17,7 @@ from benchmarks.datasets.dataset import DataSet, Repository, read_subset
 
 REPOSITORY = Repository("owner/name", "c" * 40, "MIT", "Samples by A. Author")
 CONTENTS = {"first part.txt": b"one", "second.txt": b"two"}
-COMMANDS = run.commands(run.PAGE.read_text(encoding="utf-8"))
+COMMANDS = run.read_commands()
 
 
 def concatenate(downloads, folder):

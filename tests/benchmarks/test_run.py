@@ -12,7 +12,7 @@ import pytest
 from benchmarks import run
 from benchmarks.run import FOLDERS, PAGE, ROOT, Command, commands, main
 
-QUOTED = commands(PAGE.read_text(encoding="utf-8"))
+QUOTED = run.read_commands()
 MODULES = sorted({command.module for command in QUOTED})
 TOOLS = {"run", "build", "picture", "open_streams", "replay_provider"}
 """Programs in benchmarks/ that measure nothing themselves."""
@@ -131,10 +131,10 @@ def test_missing_folders_and_packages_are_named(tmp_path: Path, monkeypatch: pyt
 
 
 def test_the_page_quotes_no_benchmark_that_is_not_run() -> None:
-    assert PAGE.read_text(encoding="utf-8").count("python -m benchmarks.") == len(QUOTED)
+    assert PAGE.read_text(encoding="utf-8").count("python -m benchmarks.") == len(run.read_commands(PAGE))
 
 
-def test_every_benchmark_is_on_the_page() -> None:
+def test_every_benchmark_is_listed() -> None:
     programs = {path.stem for path in (ROOT / "benchmarks").rglob("*.py") if '"__main__"' in path.read_text()}
     assert programs - TOOLS == {command.module.rpartition(".")[2] for command in QUOTED}
 
