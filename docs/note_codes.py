@@ -72,6 +72,7 @@ NOTE_CODES: dict[NoteCode, str] = {
     "vnni_missing": "The planned CPU lacks VNNI, so int8 is slower.",
     "vnni_unknown": "The planned CPU may lack VNNI.",
     "retired_instance_type": "A planned instance type is retired.",
+    "zone_traffic": "Traffic between zones could cost a large part of the rent.",
     "unknown_bandwidth": "The traffic is high, and a node's bandwidth is unknown.",
     "loading_memory": "Loading the models may exhaust a GPU node's main memory.",
     "image_memory": "Decoding images may exhaust a node's memory.",

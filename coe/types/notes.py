@@ -87,6 +87,7 @@ WarningCode = Literal[
     "vnni_unknown",
     "retired_instance_type",
     "unknown_bandwidth",
+    "zone_traffic",
     "loading_memory",
     "image_memory",
     "serial_image_decoding",

@@ -6,6 +6,7 @@ import pytest
 
 from coe.cost.network import zone_advice
 from coe.deploy.manifests.kuberay import ray_service
+from coe.project.classifiers.check.bottlenecks import zone_warnings
 from coe.types.kubernetes import KubernetesSettings
 from coe.types.workloads import Payload
 from tests.support.fleet_case import SETUP, aws_plan, shared_router_plan, snapshot
@@ -34,7 +35,9 @@ def test_only_calls_to_other_nodes_are_priced(is_apart):
     payload = Payload(request_bytes=100_000, item_bytes=100_000)
     workload = plan.workload.model_copy(update={"rate_per_s": 1000 / plan.stats.calls["large"], "payload": payload})
 
-    advice = zone_advice(plan.model_copy(update={"workload": workload}))
+    plan = plan.model_copy(update={"workload": workload})
+    advice = zone_advice(plan)
 
     # 0.1 GB/s for 730 hours, at $0.01 on each side.
     assert "$5,256 a month" in advice if is_apart else advice == ""
+    assert [note.code for note in zone_warnings(plan)] == ["zone_traffic"] * is_apart

@@ -11,7 +11,7 @@ from dataclasses import replace
 
 from coe.cost.capacity import TOKENIZE_S_PER_CHAR, items_per_query
 from coe.cost.machines import bandwidth_gbit_per_s
-from coe.cost.network import BYTES_PER_GBIT, router_traffic, zone_advice
+from coe.cost.network import BYTES_PER_GBIT, router_traffic, zone_advice, zone_usd_per_hour
 from coe.errors import CoeError
 from coe.project.classifiers.stages.payloads import SMALL_BYTES
 from coe.scheduler.effort import Effort
@@ -27,7 +27,17 @@ MIN_SHARE = 0.3
 SLOWEST_GBIT_PER_S = 1.0
 """A node of unknown bandwidth is trusted to have this much."""
 _MIN_MODEL_SHARE = 0.01
+_MAX_ZONE_SHARE = 0.1
+"""The part of the rent from which possible traffic between zones gets a warning."""
 _ENCODINGS = {"binary": "binary data", "base64": "base64 in JSON", "json": "JSON"}
+
+
+def zone_warnings(plan: Plan) -> Iterator[Note]:
+    """Yield a warning if pods in several zones would add much to the rent."""
+    advice = zone_advice(plan)
+    if advice and zone_usd_per_hour(plan) > _MAX_ZONE_SHARE * plan.cost.usd_per_hour_allocation:
+        remedy = "On Kubernetes, write `service: {kubernetes: {prefer_one_zone: true}}`."
+        yield Note("zone_traffic", f"{advice} {remedy}")
 
 
 def bottleneck_notes(plan: Plan, request: PlanRequest) -> Iterator[Note]:

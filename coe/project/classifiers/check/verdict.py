@@ -14,7 +14,7 @@ from coe.cascade.evaluate import recall_by_class, route
 from coe.cascade.search import SPLIT as SEARCHED
 from coe.errors import Infeasible
 from coe.planner.cpu_time import planned_cpu_time
-from coe.project.classifiers.check.bottlenecks import bottleneck_notes
+from coe.project.classifiers.check.bottlenecks import bottleneck_notes, zone_warnings
 from coe.project.classifiers.check.cheaper_model import CheaperModel
 from coe.project.classifiers.check.daily_peak import daily_peak_notes
 from coe.project.classifiers.check.fleet_notes import fleet_notes, late_replica_notes, margin_notes, standby_notes
@@ -164,6 +164,8 @@ def _notes(
     planned_offers = [plan.offer(node.node_type) for node in plan.nodes]
     yield from offer_warnings(file, stages.plans.prices.offers, planned_offers)
     yield from paid_key_notes(plan, request.prices.offers)
+    if not file.service.kubernetes.prefer_one_zone:
+        yield from zone_warnings(plan)
 
     if file.is_label_free and file.trains_students and not file.cascade:
         yield from more_rows_note(project, stages, plan)
