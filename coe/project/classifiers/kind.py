@@ -102,8 +102,7 @@ class Classifiers(ProjectKind):
         elif options.measure is not None:
             self.results.measure(options.measure)
 
-        needs_details = options.as_json or options.has_details or options.write is not None
-        plan = current = self.results.certified_plan(is_brief=not needs_details)
+        plan = current = self.results.plan()
         if options.what_if:
             plan = self.results.stages.plans.plan(what_if=options.what_if, is_brief=not options.as_json)
 
