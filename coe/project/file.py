@@ -403,6 +403,8 @@ class ProjectFile(FrozenModel):
     """Limits on the answers of hosted models that `coe score` stores for later jobs."""
     most_tiers: Literal[2, 3] = 2
     """Maximum number of tiers in the search."""
+    lazy_advice: bool = False
+    """Speed up a plain `coe check`: looser constraints and higher loads are priced only when something reads them."""
 
     @property
     def is_label_free(self) -> bool:

@@ -49,6 +49,7 @@ class PlanRequest(PlanningInputs):
         work: The budget for advice, which all requests that derive from this one share.
         is_price_only: Whether the plan will not be served, and so needs no baseline, standbys or probability scales.
         has_reasons: Whether to add the sources of the saving, and the cost with looser constraints and at other loads.
+        has_details: Whether to search for the reasons that no report reads: looser constraints and higher loads.
         is_hypothetical: Whether the request differs from its project's settings. Such plans are not cached.
         name: The plan's name.
         fingerprints: The fingerprint of each input, to record in the plan.
@@ -74,6 +75,7 @@ class PlanRequest(PlanningInputs):
     work: WorkBudget = field(default_factory=WorkBudget, compare=False)
     is_price_only: bool = False
     has_reasons: bool = True
+    has_details: bool = True
     is_hypothetical: bool = False
 
     name: str = "plan"

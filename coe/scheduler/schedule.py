@@ -193,8 +193,8 @@ def _peak_plan(request: PlanRequest, best: PlacedCandidate, fleet: FleetResult) 
         solver = solver.model_copy(update={"message": f"{solver.message} {note}".strip()})
 
     fields = {"rejected": fleet.rejected, **baselines.plan_fields(best, request)}
-    if request.has_reasons:
-        fields["sensitivities"] = sensitivities(best, fleet.problem, request)
     if request.has_reasons and baselines.baseline is not None:
         fields["saving_steps"] = saving_steps(best, baselines.baseline, request)
+    if request.has_reasons and request.has_details:
+        fields["sensitivities"] = sensitivities(best, fleet.problem, request)
     return build_plan(best, request, solver).model_copy(update=fields)

@@ -70,13 +70,14 @@ def cost_at_other_loads(plan: Plan, request: PlanRequest) -> tuple[LoadPoint, ..
     """Return upper bounds on the cost of fixed fleets for a plan's cascade and its baseline, at `LOAD_FACTORS`.
 
     Reports on a fixed fleet compare a lower load with the baseline at that load. A bound would overstate the saving, so
-    those costs get the plan's own effort.
+    those costs get the plan's own effort. Without `has_details`, copies of the planned fleet bound the cascade's cost
+    at higher loads.
     """
     cascade = _CostCurve(request.for_cascades(plan.cascade), plan.cost.usd_per_hour_allocation)
 
     single = None
     if (baseline := plan.baseline) is not None:
-        alone = request.for_single_models(baseline.member)
+        alone = replace(request.for_single_models(baseline.member), has_details=True)  # reports read all its costs
         single = _CostCurve(alone.as_run_today() if baseline.engine else alone, baseline.cost.usd_per_hour_allocation)
 
     is_baseline = baseline is not None and plan.cascade.members == (baseline.member,) and not baseline.engine
@@ -115,7 +116,11 @@ class _CostCurve:
 
         # Copies of the planned fleet carry any load, unless a quota prevents them.
         if all(offer.max_nodes is None for offer in request.prices.offers):
-            request = request.within_budget(math.ceil(factor) * self._planned_usd_per_hour)
+            copies_usd_per_hour = math.ceil(factor) * self._planned_usd_per_hour
+            if factor > 1 and not request.has_details and not _has_shared_limits(request):
+                return copies_usd_per_hour
+
+            request = request.within_budget(copies_usd_per_hour)
             if factor < 1 and self._smallest is not None:
                 request = request.within_budget(self._smallest.usd_per_hour)
 
@@ -132,10 +137,18 @@ class _CostCurve:
         return min(costs, default=None)
 
 
+def _has_shared_limits(request: PlanRequest) -> bool:
+    """Return whether copies of a fleet would share a link, a family's quota or a provider's rate limit."""
+    return request.workload.sites is not None or bool(request.account.quotas) or _calls_hosted_model(request)
+
+
+def _calls_hosted_model(request: PlanRequest) -> bool:
+    return not hosted_model_names(request.pool, request.prices).keys().isdisjoint(request.cascades[0].members)
+
+
 def _efforts(request: PlanRequest, factor: float, is_exact: bool) -> list[Effort]:
     """Return the efforts to try in turn. Simulating hosted models or a far higher load would take too long."""
-    hosted = hosted_model_names(request.pool, request.prices)
-    if not request.is_simulated or not hosted.keys().isdisjoint(request.cascades[0].members):
+    if not request.is_simulated or _calls_hosted_model(request):
         return [Effort.BOUND]
     if is_exact:
         return [request.effort]

@@ -21,6 +21,7 @@ from coe.project.classifiers.stages import cascades, plans
 from coe.project.classifiers.stages.stored_results import stored_result, unless_known_infeasible
 from coe.project.kind import PlanOptions
 from coe.project.opening import kind_of
+from coe.scheduler import sensitivity
 from coe.types import Scaling
 from coe.types.fingerprints import fingerprint_of
 from coe.types.loads import LoadCurve
@@ -161,10 +162,11 @@ def test_only_json_prices_the_daily_cycle_and_the_text_keeps_its_warning(tmp_pat
 
 
 @pytest.mark.slow
-def test_the_text_of_a_check_skips_unread_advice_but_records_the_complete_plan(tmp_path, monkeypatch):
-    commands = kind_of(coe.open(write(tmp_path, placement={"large": "T4"})))
+def test_the_text_of_a_check_skips_unread_advice_but_records_what_reports_read(tmp_path, monkeypatch):
+    commands = kind_of(coe.open(write(tmp_path, placement={"large": "T4"}, lazy_advice=True)))
     with monkeypatch.context() as patch:
         patch.setattr(verdict, "find_cheaper_types", fail)
+        patch.setattr(sensitivity, "_relaxations", fail)
         commands.check()
         commands.plan(PlanOptions(), print)
 
@@ -172,6 +174,27 @@ def test_the_text_of_a_check_skips_unread_advice_but_records_the_complete_plan(t
     assert not coe.read(tmp_path / ".coe/cheapest-plan.yaml").loads
 
     check = coe.open(tmp_path).check()
-    assert recorded == check.plan
+    details = {"sensitivities", "loads"}
+    assert recorded.model_dump(exclude=details) == check.plan.model_dump(exclude=details)
+    for brief, full in zip(recorded.loads, check.plan.loads, strict=True):
+        assert brief.single_usd_per_hour == full.single_usd_per_hour
+        assert brief == full or brief.rate_per_s > recorded.workload.rate_per_s
     assert all(point.cascade_usd_per_hour for point in recorded.loads)
     assert len(recorded.loads) == len(check.cheapest.loads) > 1
+
+
+@pytest.mark.slow
+def test_a_plan_is_the_same_after_a_plain_check_and_stays_complete(tmp_path):
+    default = write(tmp_path / "default" / "project", load="3000/s")
+    kind_of(coe.open(default)).check()
+
+    checked = write(tmp_path / "lazy" / "project", load="3000/s", lazy_advice=True)
+    kind_of(coe.open(checked)).check()
+    assert not coe.read(checked / ".coe/plan.yaml").sensitivities
+
+    plan = coe.open(checked).plan()
+    assert plan.sensitivities
+    assert plan == coe.read(default / ".coe/plan.yaml") == coe.read(default / ".coe/deployment.json").plan
+
+    kind_of(coe.open(checked)).check()
+    assert coe.read(checked / ".coe/deployment.json").plan == plan

@@ -102,7 +102,8 @@ class Classifiers(ProjectKind):
         elif options.measure is not None:
             self.results.measure(options.measure)
 
-        plan = current = self.results.plan()
+        needs_details = options.as_json or options.has_details or options.write is not None
+        plan = current = self.results.certified_plan(is_brief=not needs_details)
         if options.what_if:
             plan = self.results.stages.plans.plan(what_if=options.what_if, is_brief=not options.as_json)
 

@@ -131,10 +131,10 @@ class ClassifierProject(ProjectFolder):
             return self.stages.plans.plan(load=load, what_if=what_if)
         return self.certified_plan()
 
-    def certified_plan(self) -> Plan:
+    def certified_plan(self, *, is_brief: bool = False) -> Plan:
         """Return the plan to deploy, and record it for deployments that lack the data."""
         try:
-            plan = self.stages.plans.plan()
+            plan = self.stages.plans.plan(is_brief=is_brief)
         except CannotCertify:
             self._forget_plan()
             raise
@@ -152,7 +152,7 @@ class ClassifierProject(ProjectFolder):
         if check.refusal:
             self._forget_plan()
         elif load is None and not what_if:
-            self._record_plan(self.stages.plans.plan())
+            self._record_plan(self.stages.plans.plan(is_brief=is_brief))
         return check
 
     def audits(self) -> Audits | None:
@@ -161,7 +161,9 @@ class ClassifierProject(ProjectFolder):
 
     def served_audits(self) -> Audits | None:
         """Return `audits` with the alert thresholds that follow from the certification rows."""
-        plan = self.plan()
+        return self._served_audits_of(self.plan())
+
+    def _served_audits_of(self, plan: Plan) -> Audits | None:
         audits = audits_of(self.file, plan, self.predictions())
         return None if audits is None else with_alert_threshold(audits, plan, self.predictions())
 
@@ -175,11 +177,14 @@ class ClassifierProject(ProjectFolder):
         Args:
             plan: The project's plan, which may have been fitted to a cluster.
         """
+        return self._record_of(plan, self.served_audits())
+
+    def _record_of(self, plan: Plan, audits: Audits | None) -> DeploymentRecord:
         return DeploymentRecord(
             settings=settings_digests(self.file),
             plan=plan,
             prices=self.prices,
-            audits=self.served_audits(),
+            audits=audits,
             clients=self.client_settings(),
             features=self.features,
             is_withheld=bool(plan.pool.columns and self.list_data().withheld_reason),
@@ -190,10 +195,10 @@ class ClassifierProject(ProjectFolder):
         """Store what a deployment without the data needs. Invalid settings are reported by whatever uses them."""
         if self._recorded is not None and self._recorded[0] is plan and self._recorded[1] is self.file:
             return
-        self._recorded = plan, self.file  # first, since the audits ask for the plan again
+        self._recorded = plan, self.file
 
         try:
-            files.write(self.cache.path(RECORD_FILE), self.deployment_record(plan))
+            files.write(self.cache.path(RECORD_FILE), self._record_of(plan, self._served_audits_of(plan)))
         except (CoeError, OSError):  # also a read-only folder
             self._delete_record()
 

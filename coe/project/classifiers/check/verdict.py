@@ -73,7 +73,7 @@ def check_project(
         refusal = str(error)
 
     request = stages.plans.request(cascades, load, what_if)
-    plan = stages.plans.plan_for(request)
+    plan = stages.plans.plan_for(request, is_brief=is_brief)
     cheapest = stages.plans.unpinned_plan(replace(request, has_reasons=not is_brief))
     if request.budget is not None:  # from here on, "cheaper" means the same cascade for less
         request = request.for_cascades(plan.cascade.unmonitored)

@@ -86,15 +86,16 @@ class Plans:
     def plan(self, *, load: Load = None, what_if: WhatIf = None, is_brief: bool = False) -> Plan:
         """Return the cheapest plan of the certified cascades that the key `placement` allows.
 
-        With `is_brief`, a hypothetical plan lacks its sensitivities and its cost at other loads. The project's own plan
-        always has them, because it may be deployed where they cannot be computed for lack of the data.
+        With `is_brief`, a plan may lack what only `explain` shows. The project's own plan keeps all that reports read,
+        because it may be deployed where no data is.
 
         Raises:
             Infeasible: No plan meets all requirements.
             NotCertified: The explicit cascade fails certification.
         """
         request = self.request(self.cascades.certified(), load, what_if)
-        return self.plan_for(replace(request, has_reasons=not (is_brief and request.is_hypothetical)))
+        has_reasons = not (is_brief and request.is_hypothetical)
+        return self.plan_for(replace(request, has_reasons=has_reasons), is_brief=is_brief)
 
     def unmonitored_plan(self) -> Plan:
         """Return `plan` without an audit tier or shadow mode, which only a service needs."""
@@ -189,12 +190,15 @@ class Plans:
         )
         return observations or None
 
-    def plan_for(self, request: PlanRequest) -> Plan:
-        """Return the cheapest plan for a request, whose cascades may be uncertified.
+    def plan_for(self, request: PlanRequest, *, is_brief: bool = False) -> Plan:
+        """Return the cheapest plan for a request, whose cascades may be uncertified. See `plan` for `is_brief`.
 
         Raises:
             Infeasible: No plan meets all requirements.
         """
+        if is_brief and self.project.file.lazy_advice:  # otherwise, a program may read the details from `.coe`
+            request = replace(request, has_details=False)
+
         plan = self._cached_plan(PLAN_FILE, request)
         if not request.is_hypothetical and plan.cascade.certificate is not None:
             store_baseline_inputs(self.project.cache, plan, request)
@@ -272,8 +276,10 @@ class Plans:
             key["scaling"] = digest(request.scaling.fingerprint(), can_choose_floor(request.scaling))
         if (scaling := self.project.file.service.scaling) is not None and scaling.max_cost is not None:
             key["standbys"] = "required"  # A plan that an earlier release has stored has none.
-        if not request.has_reasons and not self.project.cache.is_fresh(name, key):  # a complete plan does as well
-            key["reasons"] = "omitted"
+
+        omitted = "reasons" if not request.has_reasons else "" if request.has_details else "details"
+        if omitted and not self.project.cache.is_fresh(name, key):  # a complete plan does as well
+            key[omitted] = "omitted"
         return self.project.cache.get(
             name, key, compute=compute, read=lambda path: files.read(path, Plan), write=files.write
         )

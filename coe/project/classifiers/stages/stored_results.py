@@ -107,4 +107,4 @@ def _can_store(request: PlanRequest) -> bool:
 
 
 def _values_of(request: PlanRequest) -> PlanRequest:
-    return dataclasses.replace(request, progress=None)
+    return dataclasses.replace(request, progress=None, has_details=True)
