@@ -77,6 +77,7 @@ NOTE_CODES: dict[NoteCode, str] = {
     "loading_memory": "Loading the models may exhaust a GPU node's main memory.",
     "image_memory": "Decoding images may exhaust a node's memory.",
     "serial_image_decoding": "Large images are decoded one at a time.",
+    "extra_routers_are_cheaper": "With `extra_routers`, the SLO takes fewer nodes.",
     "no_latency_margin": "The SLO leaves no room for noise in the measured times.",
     "slow_replicas": "The SLO holds only because slow replicas get little traffic.",
     "needs_load_balancer": "One node's proxy cannot carry the load.",

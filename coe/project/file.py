@@ -381,6 +381,10 @@ class ProjectFile(FrozenModel):
     """Whether the models of a tier may share replicas if they preprocess images or tokenize alike. With `false`, every
     model has its own deployments and its own entries in a plan's `placements`.
     """
+    extra_routers: bool = False
+    """Let a plan have several routers where one would do, if their smaller batches meet the SLO on fewer nodes. Routers
+    on several nodes need `service.access`.
+    """
     prevalence: Prevalence = Field(default_factory=dict)
     """Class shares in production, if they differ from the data, such as `{fraud: 0.2%}`. Unlisted classes split the
     rest in proportion to the data. With `promise.differs`, these are the shares of the reference model's answers.

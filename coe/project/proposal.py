@@ -195,6 +195,7 @@ def _deployment_lines(guarantee: str, latency: str) -> list[str]:
     return [
         "machines: aws  # the planner picks the instance types; or gcp, here, or a list: [aws/c7i.large, aws/g6.*]",
         "monitoring: audits  # the reference rechecks a sample of answers; with shadow, clients still get its answers",
+        "extra_routers: true  # may save nodes under a tight SLO; routers on several nodes need `coe token new`",
         "lazy_advice: true  # `coe check` leaves looser constraints and higher loads to `coe plan --details`",
         "# The guarantee must name the model that you run today. `each_class: auto` protects the recall of rare classes.",
         "# An example: set your own latency SLO and load. Better still, name an export of it: `load: traffic.csv`.",

@@ -55,6 +55,8 @@ from coe.types import SolverReport
 MIN_UTILIZATION = 0.1
 UTILIZATION_STEP = 0.85
 """The solver's placements are tried at target utilizations that fall by this factor."""
+EXTRA_ROUTERS = "With `extra_routers: true`, the fleet for the peak load costs"
+"""The start of the solver's message on a fleet that keeps to one router."""
 
 _MAX_TYPES = 3
 """The most instance types in a fleet beyond the latency bound."""
@@ -87,6 +89,14 @@ class FleetResult:
     rejected: tuple[str, ...] = ()
     lowest_miss_s: float | None = None
     is_late: bool = False
+
+    def with_message(self, sentence: str) -> FleetResult:
+        """Return the result with another sentence in the solver's report, if it has a placement."""
+        if self.solver is None:
+            return self
+
+        message = f"{self.solver.message} {sentence}".strip()
+        return replace(self, solver=self.solver.model_copy(update={"message": message}))
 
 
 @dataclass(eq=False)
@@ -159,6 +169,30 @@ def cheapest_fleet(request: PlanRequest, *, frees_gpus: bool = False) -> FleetRe
     if request.effort.is_short:
         request = replace(request, remaining=request.work.metered(request.remaining))
 
+    fleet = _timely_or_late_fleet(request, frees_gpus=frees_gpus)
+    if request.extra_routers == "if needed":
+        return _with_one_router(fleet, request, frees_gpus=frees_gpus) or fleet
+    return fleet
+
+
+def _with_one_router(fleet: FleetResult, request: PlanRequest, *, frees_gpus: bool) -> FleetResult | None:
+    """Return the cheapest fleet with one router, if there is one and the search has added routers to this fleet."""
+    if fleet.best is None or fleet.problem is None:
+        return None
+    if fleet.problem.router_replicas > 1 or fleet.best.problem.router_replicas == 1:
+        return None
+
+    single = _timely_or_late_fleet(replace(request, extra_routers="never"), frees_gpus=frees_gpus)
+    if single.best is None or single.best.problem.router_replicas > 1:
+        return None
+    if single.best.total_usd_per_hour <= fleet.best.total_usd_per_hour + _CHEAPER_USD_PER_HOUR:
+        return single
+
+    saving = 1 - fleet.best.total_usd_per_hour / single.best.total_usd_per_hour
+    return single.with_message(f"{EXTRA_ROUTERS} {saving:.1%} less.")
+
+
+def _timely_or_late_fleet(request: PlanRequest, *, frees_gpus: bool) -> FleetResult:
     judge = Judge(request, measures_misses=not request.effort.is_short)
     fleet = _search_with(judge, request, frees_gpus=frees_gpus)
     if fleet.best is not None or not judge.has_rejected_late:
@@ -182,6 +216,9 @@ def cheaper_fleet(request: PlanRequest, known: PlacedCandidate) -> PlacedCandida
     """Return the cheapest placement of one cascade: a `known` one for a higher load, unless another costs less."""
     if request.effort.is_short:
         request = replace(request, remaining=request.work.metered(request.remaining))
+
+    if request.extra_routers == "if needed" and known.problem.router_replicas == 1:
+        request = replace(request, extra_routers="never")
 
     max_usd_per_hour = replace(known, workload=request.workload).total_usd_per_hour - _CHEAPER_USD_PER_HOUR
     best = _Search(request, list(_entries(request)), Judge(request), max_usd_per_hour).run()
@@ -484,7 +521,8 @@ class _Search:
             return
 
         max_types = _MAX_TYPES if self._request.effort is Effort.FULL else 1
-        search = FleetSearch(candidate, self._judge, min_usd_per_hour, budget_usd_per_hour)
+        adds_routers = self._request.extra_routers != "never"
+        search = FleetSearch(candidate, self._judge, min_usd_per_hour, budget_usd_per_hour, adds_routers=adds_routers)
         placed = search.cheapest(replace(candidate, problem=relaxed).with_solution(solution), max_types)
         entry.searched_usd_per_hour = budget_usd_per_hour if placed is None else placed.usd_per_hour
         if placed is not None:

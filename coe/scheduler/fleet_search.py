@@ -91,14 +91,24 @@ class FleetSearch:
         judge: The simulations.
         min_usd_per_hour: The price below which fleets are known to fail.
         max_usd_per_hour: The highest rent and fees of interest.
+        adds_routers: Whether to try more routers than the problem has.
     """
 
-    def __init__(self, candidate: Candidate, judge: Judge, min_usd_per_hour: float, max_usd_per_hour: float) -> None:
+    def __init__(
+        self,
+        candidate: Candidate,
+        judge: Judge,
+        min_usd_per_hour: float,
+        max_usd_per_hour: float,
+        *,
+        adds_routers: bool = True,
+    ) -> None:
         self._candidate = candidate
         self._problem = candidate.problem
         self._judge = judge
         self._min_usd_per_hour = min_usd_per_hour
         self._max_usd_per_hour = max_usd_per_hour
+        self._adds_routers = adds_routers
         self._best: PlacedCandidate | None = None
         self._work = 0
         self._misses: dict[Hashable, list[tuple[Layout, float]]] = defaultdict(list)
@@ -133,7 +143,9 @@ class FleetSearch:
         # Layouts are ranked by latency alone, so they may take too much of a link, or pay too much for it.
         if (local := _at_sites_of(relaxed, self._problem)) is not None:
             candidate = replace(self._candidate, problem=local)
-            search = FleetSearch(candidate, self._judge, self._min_usd_per_hour, self._max_usd_per_hour)
+            search = FleetSearch(
+                candidate, self._judge, self._min_usd_per_hour, self._max_usd_per_hour, adds_routers=self._adds_routers
+            )
             self._best = search.cheapest(relaxed, max_types) or self._best
             self._max_usd_per_hour = search._max_usd_per_hour
 
@@ -191,6 +203,9 @@ class FleetSearch:
         if self._tune_with_waits(self._candidate, nodes, layouts):
             return True
 
+        if not self._adds_routers:
+            return False
+
         needed = {routers_for(self._candidate, layout) for layout in layouts}
         for routers in sorted(needed - {problem.router_replicas}):
             candidate, beside_routers = self._variant(routers, problem.batch_wait_s)
@@ -226,19 +241,21 @@ class FleetSearch:
         return self._tune(candidate, nodes, neighbors)
 
     def _is_promising(self, nodes: Nodes) -> bool:
-        shortest = self._short_waits(self._problem.router_replicas)[-1:]
-        return self._layouts.is_promising(nodes) or any(with_wait.is_promising(nodes) for _, with_wait in shortest)
+        shorter = self._short_waits(self._problem.router_replicas)
+        return self._layouts.is_promising(nodes) or any(with_wait.is_promising(nodes) for _, with_wait in shorter)
 
     def _list_short_waits(self, routers: int) -> list[tuple[Candidate, Layouts]]:
-        """Return the variants with the shorter waits at which these routers can still make all calls."""
+        """Return the variants with the shorter waits, and with at least these routers to make their calls."""
         problem = self._problem
         largest = max(column.batch_size for column in problem.columns)
         loads = [(rate_per_s, largest) for rate_per_s in problem.demand_per_s.values()]
 
-        variants = (self._variant(routers, wait_s) for wait_s in _SHORT_WAITS_S if wait_s < problem.batch_wait_s)
-        return [
-            (variant, layouts) for variant, layouts in variants if routers_needed(variant.workload, loads) <= routers
-        ]
+        variants = []
+        for wait_s in _SHORT_WAITS_S:
+            needed = routers_needed(self._candidate.workload.model_copy(update={"batch_wait_s": wait_s}), loads)
+            if wait_s < problem.batch_wait_s and (needed <= routers or self._adds_routers):
+                variants.append(self._variant(max(routers, needed), wait_s))
+        return variants
 
     def _misses_narrowly(self, candidate: Candidate, layout: Layout) -> bool:
         limit_s = _NARROW_MISS * self._problem.latency_s

@@ -5,6 +5,7 @@ from __future__ import annotations
 import math
 from collections.abc import Callable, Collection, Mapping
 from dataclasses import dataclass, field, replace
+from typing import Literal
 
 from coe.cost.account import Account
 from coe.cost.machines import with_cpu_nodes
@@ -44,6 +45,7 @@ class PlanRequest(PlanningInputs):
         certify_without: Returns a cascade without some of its models, if one can be certified. If None, the plan says
             nothing about the loss of a voter.
         may_add_router_nodes: Whether to rent an unlisted instance type if the listed ones have no room for the routers.
+        extra_routers: When a fleet may get further routers, to dispatch smaller batches than the latency bound needs.
         account: The quotas and own prices for unlisted types. The listed ones carry theirs.
         effort: How thoroughly fleets are searched and tested.
         work: The budget for advice, which all requests that derive from this one share.
@@ -69,6 +71,7 @@ class PlanRequest(PlanningInputs):
     is_shadow: bool = False
     certify_without: Callable[[Cascade, Collection[str]], Cascade | None] | None = field(default=None, compare=False)
     may_add_router_nodes: bool = False
+    extra_routers: Literal["if cheaper", "if needed", "never"] = "if cheaper"
     account: Account = field(default_factory=Account)
 
     effort: Effort = Effort.FULL
@@ -129,8 +132,9 @@ class PlanRequest(PlanningInputs):
         return replace(self, cascades=cascades, budget=None, progress=None)
 
     def for_single_models(self, *models: str) -> PlanRequest:
-        """Return the request for any one of these models. The user's pins and time limit apply only to the plan."""
-        return replace(self.for_cascades(*map(single_model_cascade, models)), pins=(), remaining=None)
+        """Return the request for any one of these models. Pins and limits on time or routers apply only to the plan."""
+        request = self.for_cascades(*map(single_model_cascade, models))
+        return replace(request, pins=(), remaining=None, extra_routers="if cheaper")
 
     def as_run_today(self) -> PlanRequest:
         """Return the request with the models' timings in the engine that their owner runs them in."""

@@ -4,7 +4,6 @@ from __future__ import annotations
 
 import math
 from collections.abc import Iterator
-from dataclasses import replace
 
 from coe.cascade.answer_profile import answer_profile
 from coe.cascade.class_probabilities import scales_for_workload
@@ -147,8 +146,7 @@ def _widened_fleets(request: PlanRequest) -> Iterator[tuple[PlanRequest, FleetRe
     if (exact := request.without_noise_margin()) is not None:
         fleet = cheapest_fleet(exact, frees_gpus=True)
         if fleet.solver is not None:
-            solver = fleet.solver.model_copy(update={"message": f"{fleet.solver.message} {NO_MARGIN}".strip()})
-            yield exact, replace(fleet, solver=solver)
+            yield exact, fleet.with_message(NO_MARGIN)
 
 
 def _pinned_targets(request: PlanRequest) -> list[float]:

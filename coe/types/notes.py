@@ -93,6 +93,7 @@ WarningCode = Literal[
     "serial_image_decoding",
     "slow_replicas",
     "no_latency_margin",
+    "extra_routers_are_cheaper",
     "needs_load_balancer",
     # The cost.
     "cheaper_single_model",

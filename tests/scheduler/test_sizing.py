@@ -10,7 +10,7 @@ from coe.planner import wider_search
 from coe.planner.batch_sizes import column_at, column_series
 from coe.planner.candidates import build_candidate, is_valid_without_slo
 from coe.planner.pins import Pin
-from coe.project.classifiers.check.fleet_notes import margin_notes
+from coe.project.classifiers.check.fleet_notes import solver_notes
 from coe.scheduler.fleet import cheapest_fleet
 from coe.scheduler.layouts import Layouts
 from coe.scheduler.queueing import ReplicaType
@@ -116,7 +116,7 @@ def test_the_margin_of_a_measured_time_never_removes_the_only_plan(slo_s, codes)
     measured = tuple(profile.model_copy(update=changes) for profile in request.profiles.profiles)
     plan = schedule(replace(request, profiles=request.profiles.model_copy(update={"profiles": measured})))
 
-    assert [note.code for note in margin_notes(plan)] == codes
+    assert [note.code for note in solver_notes(plan)] == codes
 
 
 @pytest.mark.slow

@@ -3,6 +3,7 @@
 from __future__ import annotations
 
 import math
+import re
 from collections.abc import Collection, Iterator, Mapping
 
 from coe.report.money import timing_error_factors
@@ -17,6 +18,7 @@ from coe.router.scaling import (
     work_per_query_s,
 )
 from coe.scheduler.acceptance import describe_late, late_deployments
+from coe.scheduler.fleet import EXTRA_ROUTERS
 from coe.scheduler.request import PlanRequest
 from coe.scheduler.schedule import NO_MARGIN
 from coe.scheduler.standbys import needs_standby
@@ -40,10 +42,13 @@ def late_replica_notes(plan: Plan, request: PlanRequest) -> Iterator[Note]:
         )
 
 
-def margin_notes(plan: Plan) -> Iterator[Note]:
-    """Yield a warning if a plan meets its SLO only at exactly the measured times."""
+def solver_notes(plan: Plan) -> Iterator[Note]:
+    """Yield a warning if a plan meets its SLO only at exactly the measured times, or pays for having one router."""
     if NO_MARGIN in plan.solver.message:
         yield Note("no_latency_margin", NO_MARGIN)
+
+    if saving := re.search(rf"{EXTRA_ROUTERS} \S+ less\.", plan.solver.message):
+        yield Note("extra_routers_are_cheaper", f"{saving[0]} Routers on several nodes need tokens: `coe token new`.")
 
 
 def fleet_notes(plan: Plan, scaling: Scaling) -> Iterator[Note]:

@@ -17,7 +17,7 @@ from coe.planner.cpu_time import planned_cpu_time
 from coe.project.classifiers.check.bottlenecks import bottleneck_notes, zone_warnings
 from coe.project.classifiers.check.cheaper_model import CheaperModel
 from coe.project.classifiers.check.daily_peak import daily_peak_notes
-from coe.project.classifiers.check.fleet_notes import fleet_notes, late_replica_notes, margin_notes, standby_notes
+from coe.project.classifiers.check.fleet_notes import fleet_notes, late_replica_notes, solver_notes, standby_notes
 from coe.project.classifiers.check.gain_notes import gain_notes
 from coe.project.classifiers.check.image_notes import image_notes
 from coe.project.classifiers.check.instance_notes import find_cheaper_types, int8_notes
@@ -157,7 +157,7 @@ def _notes(
     yield from timing_notes(project, stages, plan, request)
     yield from size_notes(plan)
     yield from late_replica_notes(plan, request)
-    yield from margin_notes(plan)
+    yield from solver_notes(plan)
     yield from gain_notes(stages, plan, request)
     yield from int8_notes(stages.plans, plan)
 

@@ -145,6 +145,7 @@ class Plans:
             certify_without=self.cascades.certify_without,
             # A running cluster has only the nodes that it has, and an unlisted type has no site.
             may_add_router_nodes=not is_cluster(project.file) and workload.sites is None,
+            extra_routers="if cheaper" if project.file.extra_routers else "if needed",
             account=account_of(project.file, self.pricing.prices.offers),
             is_hypothetical=load is not None or bool(what_if),
             work=WorkBudget(ADVICE_PROGRAMS),
@@ -268,6 +269,8 @@ class Plans:
             key["quotas"] = digest(*request.account.quotas)
         if request.max_rent_usd_per_hour is not None:
             key["max_cost"] = digest(request.max_rent_usd_per_hour)
+        if self.project.file.extra_routers:
+            key["extra_routers"] = "allowed"
         if request.has_free_audits:
             key["free_audits"] = "allowed"
         if request.load is not None:
