@@ -382,7 +382,7 @@ class ProjectFile(FrozenModel):
     model has its own deployments and its own entries in a plan's `placements`.
     """
     extra_routers: bool = False
-    """Let a plan have several routers where one would do, if their smaller batches meet the SLO on fewer nodes. Routers
+    """Let a plan have several routers where one would do, if they meet the SLO on fewer nodes. Routers
     on several nodes need `service.access`.
     """
     prevalence: Prevalence = Field(default_factory=dict)

@@ -38,7 +38,7 @@ from coe.planner.relaxation import without_queues
 from coe.scheduler.acceptance import Judge
 from coe.scheduler.layouts import Layouts, Nodes
 from coe.scheduler.queueing import ReplicaType
-from coe.scheduler.sizing import Layout, routers_for, slowest_model
+from coe.scheduler.sizing import Layout, has_router_queues, routers_for, slowest_model
 from coe.scheduler.tuning import Tuner
 from coe.types import FloatArray
 from coe.types.quotas import clamp_to_limits
@@ -198,7 +198,7 @@ class FleetSearch:
             bisect_left(range(most), True, lo=1, key=passes)
 
     def _try(self, nodes: Nodes, layouts: Sequence[Layout]) -> bool:
-        """Return whether a fleet passes: with the fewest routers, or else with those that its batch sizes need."""
+        """Return whether a fleet passes: with the fewest routers, or else with those that its batches and SLO need."""
         problem = self._problem
         if self._tune_with_waits(self._candidate, nodes, layouts):
             return True
@@ -207,6 +207,9 @@ class FleetSearch:
             return False
 
         needed = {routers_for(self._candidate, layout) for layout in layouts}
+        if needed and has_router_queues(self._candidate, max(needed)):
+            needed.add(2 * max(needed))
+
         for routers in sorted(needed - {problem.router_replicas}):
             candidate, beside_routers = self._variant(routers, problem.batch_wait_s)
             if self._tune_with_waits(candidate, nodes, beside_routers.best(nodes)):
@@ -223,7 +226,8 @@ class FleetSearch:
 
         # A written placement may be the copy of a plan that needed a shorter wait.
         is_narrow = any(self._misses_narrowly(candidate, layout) for layout in layouts)
-        may_gain = is_narrow or bool(self._problem.counted) or not self._layouts.is_promising(nodes)
+        is_untried = not layouts or not self._layouts.is_promising(nodes)
+        may_gain = is_narrow or is_untried or bool(self._problem.counted)
 
         return any(
             self._tune_with_neighbors(variant, nodes, with_wait.best(nodes)[:_SHORT_WAIT_LAYOUTS])

@@ -45,7 +45,7 @@ class PlanRequest(PlanningInputs):
         certify_without: Returns a cascade without some of its models, if one can be certified. If None, the plan says
             nothing about the loss of a voter.
         may_add_router_nodes: Whether to rent an unlisted instance type if the listed ones have no room for the routers.
-        extra_routers: When a fleet may get further routers, to dispatch smaller batches than the latency bound needs.
+        extra_routers: When a fleet may get further routers, for smaller batches or shorter queues.
         account: The quotas and own prices for unlisted types. The listed ones carry theirs.
         effort: How thoroughly fleets are searched and tested.
         work: The budget for advice, which all requests that derive from this one share.

@@ -16,16 +16,21 @@ from typing import NamedTuple
 
 import numpy as np
 
-from coe.cost.capacity import routers_needed
+from coe.cost.capacity import RouterTime, routers_needed
 from coe.planner.candidates import Candidate
 from coe.planner.problem import PlacementProblem
 from coe.scheduler.queueing import Deployments, Estimate, Pool, estimate_latency
+from coe.types import SURVIVING_UTILISATION
 
 _GROWTH = (1.0, 1.1, 1.25, 1.5, 2.0, 3.0)
 """The numbers of replicas to try, relative to the fewest that carry the load."""
 _MAX_GROWTH = 4
 _SPARE_REPLICAS = 3
 """A model gets at most `_MAX_GROWTH` times the replicas that it needs, plus this many. More would be idle processes."""
+_ROUTER_QUEUE_SHARE = 0.1
+"""The share of the SLO above which the wait for a busy router is worth further routers."""
+_TAIL_TO_MEAN = math.log(100)
+"""The 99th percentile of an exponential distribution, relative to its mean."""
 _NEGLIGIBLE = 0.05
 """The part of the SLO that a tier spends on larger batches before it gets more routers."""
 _ROUNDING = 1e-9
@@ -158,3 +163,14 @@ def routers_for(candidate: Candidate, layout: Layout) -> int:
         size = min(max(kind.sizes_within(limit_s), default=1) for kind in kinds)
         loads += [(problem.demand_per_s[member], max(size, rated_size)) for member in members]
     return max(problem.router_replicas, routers_needed(candidate.workload, loads))
+
+
+def has_router_queues(candidate: Candidate, routers: int) -> bool:
+    """Return whether waiting for these routers may take much of the SLO. Each is an M/M/1 queue without batches."""
+    workload = candidate.workload
+    calls_per_s = sum(candidate.problem.demand_per_s.values())
+    cores = RouterTime.for_workload(workload, calls_per_s / workload.rate_per_s).busy(workload.rate_per_s, calls_per_s)
+
+    utilization = min(SURVIVING_UTILISATION, workload.target_utilisation, cores / routers)
+    mean_wait_s = cores / workload.rate_per_s * utilization / (1 - utilization)
+    return _TAIL_TO_MEAN * mean_wait_s > _ROUTER_QUEUE_SHARE * candidate.problem.latency_s

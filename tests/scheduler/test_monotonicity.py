@@ -66,6 +66,12 @@ def test_the_laws_hold_for_large_fleets(seed, laws):
 
 @pytest.mark.slow
 @needs_data(PROTEUS)
+def test_a_fleet_without_a_layout_at_the_full_wait_gets_a_shorter_one():
+    assert_laws_hold(compare(draw_project(110_013, DATA / PROTEUS), 110_013, ["twice the load"]))
+
+
+@pytest.mark.slow
+@needs_data(PROTEUS)
 def test_the_laws_hold_for_measured_profiles():
     assert_laws_hold(compare(draw_project(30_004, DATA / PROTEUS), 30_004, ["twice the load", "looser SLO"]))
 
