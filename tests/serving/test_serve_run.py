@@ -187,8 +187,12 @@ def test_without_a_cluster_the_builder_starts_ray_and_leaves_the_home_alone(star
 def test_the_builder_on_the_command_line(cluster: StockCluster, starter: Path, tmp_path: Path) -> None:
     """The starter's models run on CPUs, and no node is there for them."""
     project = shutil.copytree(starter, tmp_path / "points")
-    with (project / "coe.yaml").open("a") as file:
-        file.write(f"service: {{port: {PORT}}}\n")
+
+    # With the timings of a fast machine, one node would do, and the head could stand in for it.
+    timings = {"large": {"core": {1: "2.8 ms", 64: "160 ms"}}}
+    changes = {"machines": ["aws/c7i.large"], "timings": timings, "service": {"port": PORT}}
+    (project / "coe.yaml").write_text(yaml.safe_dump(yaml.safe_load((project / "coe.yaml").read_text()) | changes))
+
     refused = cluster.run("serve", "run", "--non-blocking", "coe.serve:app", f"project={project}")
     assert refused.returncode == 1
     assert "Error: the Ray cluster is missing nodes that the plan needs" in refused.stderr
