@@ -179,7 +179,9 @@ def _with_one_router(fleet: FleetResult, request: PlanRequest, *, frees_gpus: bo
     """Return the cheapest fleet with one router, if there is one and the search has added routers to this fleet."""
     if fleet.best is None or fleet.problem is None:
         return None
-    if fleet.problem.router_replicas > 1 or fleet.best.problem.router_replicas == 1:
+    if fleet.best.problem.router_replicas <= fleet.problem.router_replicas:
+        return None
+    if all(build_candidate(cascade, request).problem.router_replicas > 1 for cascade in request.cascades):
         return None
 
     single = _timely_or_late_fleet(replace(request, extra_routers="never"), frees_gpus=frees_gpus)
