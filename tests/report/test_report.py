@@ -217,6 +217,12 @@ def test_html_is_well_formed_and_says_the_verdict(report: Report) -> None:
     assert "missed" in page.text
 
 
+def test_html_ends_the_line_after_a_verdict_that_ends_with_a_command(report: Report) -> None:
+    updated = report.model_copy(update={"verdict": (*report.verdict, "For earlier costs: coe report --all")})
+
+    assert "coe report --all<br>" in render_html(updated)
+
+
 def test_html_asks_nobody_for_anything(report: Report) -> None:
     html = render_html(report)
     page = Page(html)

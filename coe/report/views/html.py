@@ -85,7 +85,7 @@ def render_html(report: Report, plots: Mapping[str, str] | None = None, *, appen
     return page(
         report.plan,
         answer,
-        " ".join([*more, f"{cascade(report)}. {traffic(report)}"]),
+        " ".join(more) + f"\n{cascade(report)}. {traffic(report)}",
         (*sections(report), *appendix),
         f"plan {report.plan}, {report.plan_fingerprint[:12]} · the JSON report contains the same figures",
         faults=faults,
@@ -105,18 +105,27 @@ def page(
     cards: str = "",
     drawn: Mapping[str, str] | None = None,
 ) -> str:
-    """Sections as a self-contained page of a service. verdict: its headline.   cards: HTML below the head.
+    """Return sections as a self-contained page.
 
-    drawn: key of a section -> its picture.   faults: sentences to highlight below the headline.
+    Args:
+        name: The name of the service.
+        verdict: The headline.
+        about: The lines of text below the headline.
+        parts: The sections.
+        footer: The text at the end.
+        faults: Sentences to highlight below the headline.
+        cards: HTML to put before the sections.
+        drawn: Each section's picture, by its key.
     """
     highlighted = "".join(f"<p class=fault>{escape(sentence)}</p>\n" for sentence in faults)
+    subtitle = "<br>\n".join(map(escape, about.strip().splitlines()))
     return (
         "<!doctype html>\n"
         '<html lang="en">\n<head>\n<meta charset="utf-8">\n'
         '<meta name="viewport" content="width=device-width, initial-scale=1">\n'
         f"<title>{escape(name)}: cost report</title>\n<style>{CSS}</style>\n</head>\n<body>\n<main>\n"
         f"<header>\n<p class=name>{escape(name)}</p>\n<h1>{escape(verdict)}</h1>\n"
-        f"{highlighted}<p class=sub>{escape(about)}</p>\n{cards}</header>\n"
+        f"{highlighted}<p class=sub>{subtitle}</p>\n{cards}</header>\n"
         + "".join(_section(section, drawn or {}) for section in parts)
         + f"<footer>{escape(footer)}</footer>\n"
         "</main>\n</body>\n</html>\n"
