@@ -11,6 +11,7 @@ The cheapest fleet, for a cascade and for a single model alike:
 
     fleet         `cheapest_fleet`: a best-first search over the cascades, between a lower bound and the solver's plan
     fleet_search  the fleets between those two prices
+    fleet_entries the lower bounds, and the order in which the cascades are tried
     layouts       the ways to divide one fleet's devices among the models
     sizing        the replicas, batch sizes and routers that a load needs
     queueing      the latency estimate that ranks layouts

@@ -11,7 +11,7 @@ last, for all types, and looks only for a cheaper placement. Usually one program
 to the shortlist throughout.
 
 A large fleet with many tiers or instance types would take the solver minutes. It then only provides the two prices
-between which the second pass searches; see `_Entry.is_large`.
+between which the second pass searches; see `Entry.is_large`.
 
 A placement counts only if `Judge` accepts it. It is proved optimal only if it costs no more than every lower bound.
 If there is none, the search is repeated with deployments that are late for less traffic than the SLO allows.
@@ -24,12 +24,11 @@ from __future__ import annotations
 
 import math
 from bisect import bisect_left
-from collections.abc import Callable, Iterator, Mapping, Sequence
+from collections.abc import Callable, Mapping
 from dataclasses import dataclass, replace
-from functools import cached_property
 
 from coe.errors import Unavailable
-from coe.planner.branch_and_bound import USD_TOLERANCE, lower_bound_usd_per_hour, solve, solve_root
+from coe.planner.branch_and_bound import USD_TOLERANCE, solve
 from coe.planner.candidates import (
     Candidate,
     PlacedCandidate,
@@ -38,17 +37,28 @@ from coe.planner.candidates import (
     describe_invoice,
     place_candidate,
 )
-from coe.planner.check import check, utilisation
+from coe.planner.check import utilisation
 from coe.planner.packing import planned_gpus
 from coe.planner.plan_builder import build_plan
 from coe.planner.problem import PlacementProblem, Solution
 from coe.planner.refinement import merge_replicas
 from coe.planner.relaxation import without_queues
 from coe.planner.shortlist import on_node_types, shortlisted
-from coe.planner.wider_search import interval_relaxation
 from coe.scheduler.acceptance import Judge
 from coe.scheduler.effort import Effort
-from coe.scheduler.fleet_search import FleetSearch, can_search_fleets, has_batches_only
+from coe.scheduler.fleet_entries import (
+    CHEAPER_USD_PER_HOUR,
+    Entry,
+    bounded_entry,
+    calls_per_s,
+    entries_of,
+    has_more_load,
+    is_deep,
+    may_gain,
+    relaxation,
+    searches_fleets,
+)
+from coe.scheduler.fleet_search import FleetSearch
 from coe.scheduler.request import PlanRequest
 from coe.types import SolverReport
 
@@ -60,14 +70,10 @@ EXTRA_ROUTERS = "With `extra_routers: true`, the fleet for the peak load costs"
 
 _MAX_TYPES = 3
 """The most instance types in a fleet beyond the latency bound."""
-_MAX_EXACT_TIERS = 2
-_MAX_EXACT_DEVICES = 4
 _SHORTLIST_GAP = 0.02
 _DEEP_GAP = 0.05
-"""The first pass's optimality gap for a large fleet with more than `_MAX_EXACT_TIERS` tiers."""
+"""The first pass's optimality gap for a large fleet with too many tiers to be solved exactly."""
 _MAX_REJECTIONS = 12
-_CHEAPER_USD_PER_HOUR = 10 * USD_TOLERANCE
-_SIGNIFICANT_Z = 2.0
 
 
 @dataclass(frozen=True)
@@ -97,63 +103,6 @@ class FleetResult:
 
         message = f"{self.solver.message} {sentence}".strip()
         return replace(self, solver=self.solver.model_copy(update={"message": message}))
-
-
-@dataclass(eq=False)
-class _Entry:
-    """A candidate, with what is known about it so far.
-
-    Attributes:
-        candidate: The cascade and its problem in one cluster.
-        precedence: Its rank at equal cost; lower is better.
-        bound_usd_per_hour: A lower bound on its rent and fees.
-        relaxed: The solution without queues that gives this bound, if `FleetSearch` will follow the solver.
-        result: Its cheapest accepted placement, or the reason why it has none.
-        searched_usd_per_hour: The price below which `FleetSearch` has found nothing.
-        is_shortlisted: Whether the solver must return for the instance types that its first pass has left out.
-    """
-
-    candidate: Candidate
-    precedence: tuple[float, int]
-    bound_usd_per_hour: float
-    relaxed: Solution | None = None
-    result: PlacedCandidate | str = ""
-    searched_usd_per_hour: float = 0.0
-    is_shortlisted: bool = False
-
-    @cached_property
-    def is_large(self) -> bool:
-        """Whether it needs several GPUs or CPU nodes, and has too many tiers or types to be solved exactly."""
-        problem = self.candidate.problem
-
-        # Only the solver packs models by their memory.
-        if self.relaxed is None or problem.is_fitted:
-            return False
-
-        nodes = self.relaxed.nodes
-        devices = sum(nodes.get(o.node_type, 0) * max(1, o.accelerators_per_node) for o in problem.offers)
-        if _is_deep(problem):
-            return devices > 1
-        return devices > _MAX_EXACT_DEVICES and shortlisted(problem) is not None
-
-    @property
-    def has_loose_bound(self) -> bool:
-        """Whether it has kept its first bound, although that solution exceeds the SLO or a node's memory."""
-        if not self.is_large or self.relaxed is None:
-            return False
-        return bool(check(without_queues(self.candidate.problem), self.relaxed))
-
-    @property
-    def total_bound_usd_per_hour(self) -> float:
-        """The lower bound with the cost of mistakes, rounded so that equal costs compare as equal."""
-        return round(self.bound_usd_per_hour + self.candidate.mistakes_usd_per_hour, 7)
-
-    @property
-    def rank(self) -> tuple[float, ...]:
-        """The sort key of its placement, best first."""
-        if isinstance(self.result, str):
-            return (math.inf,)
-        return self.result.rounded_total_usd_per_hour, *self.precedence, self.result.cost.usd_per_hour_usage
 
 
 def cheapest_fleet(request: PlanRequest, *, frees_gpus: bool = False) -> FleetResult:
@@ -187,7 +136,7 @@ def _with_one_router(fleet: FleetResult, request: PlanRequest, *, frees_gpus: bo
     single = _timely_or_late_fleet(replace(request, extra_routers="never"), frees_gpus=frees_gpus)
     if single.best is None or single.best.problem.router_replicas > 1:
         return None
-    if single.best.total_usd_per_hour <= fleet.best.total_usd_per_hour + _CHEAPER_USD_PER_HOUR:
+    if single.best.total_usd_per_hour <= fleet.best.total_usd_per_hour + CHEAPER_USD_PER_HOUR:
         return single
 
     saving = 1 - fleet.best.total_usd_per_hour / single.best.total_usd_per_hour
@@ -205,7 +154,7 @@ def _timely_or_late_fleet(request: PlanRequest, *, frees_gpus: bool) -> FleetRes
 
 
 def _search_with(judge: Judge, request: PlanRequest, *, frees_gpus: bool) -> FleetResult:
-    search = _Search(request, list(_entries(request)), judge)
+    search = _Search(request, list(entries_of(request)), judge)
     search.run()
     if frees_gpus:
         search.free_gpus()
@@ -222,99 +171,14 @@ def cheaper_fleet(request: PlanRequest, known: PlacedCandidate) -> PlacedCandida
     if request.extra_routers == "if needed" and known.problem.router_replicas == 1:
         request = replace(request, extra_routers="never")
 
-    max_usd_per_hour = replace(known, workload=request.workload).total_usd_per_hour - _CHEAPER_USD_PER_HOUR
-    best = _Search(request, list(_entries(request)), Judge(request), max_usd_per_hour).run()
+    max_usd_per_hour = replace(known, workload=request.workload).total_usd_per_hour - CHEAPER_USD_PER_HOUR
+    best = _Search(request, list(entries_of(request)), Judge(request), max_usd_per_hour).run()
     return known if best is None or isinstance(best.result, str) else best.result
 
 
 def may_have_fleet(request: PlanRequest) -> bool:
     """Return whether any cascade's relaxation is feasible. If none is, `cheapest_fleet` finds nothing."""
-    return any(entry.bound_usd_per_hour < math.inf for entry in _entries(request))
-
-
-# --- The order of the candidates ---
-
-
-def _entries(request: PlanRequest) -> Iterator[_Entry]:
-    for cascade in request.cascades:
-        candidate = build_candidate(cascade, request)
-        precedence = (-_credited_accuracy(candidate, request), len(cascade.members))
-
-        # Shared replicas win at equal cost, because they leave more of the nodes free.
-        problems = sorted((candidate.problem, *candidate.other_clusters), key=lambda problem: -len(problem.shared))
-        if request.effort.is_short:
-            problems = [replace(shortlisted(problem) or problem, gap=request.work.gap) for problem in problems]
-
-        for problem in problems:
-            in_cluster = replace(candidate, problem=problem, other_clusters=())
-            yield _bounded_entry(in_cluster, precedence, request)
-
-
-def _bounded_entry(candidate: Candidate, precedence: tuple[float, int], request: PlanRequest) -> _Entry:
-    """Return a candidate with a bound on its rent and fees. One in whole nodes takes longer, but saves simulations."""
-    problem = candidate.problem
-    relaxed = _relaxation(problem, request)
-    if not request.is_simulated and not problem.is_fitted:
-        usd_per_hour = lower_bound_usd_per_hour(relaxed)
-        return _Entry(candidate, precedence, math.inf if usd_per_hour is None else usd_per_hour)
-
-    root = solve_root(relaxed)
-    if root is None:
-        return _Entry(candidate, precedence, math.inf)
-    return _Entry(candidate, precedence, root.bound_usd_per_hour, root if _searches_fleets(problem, request) else None)
-
-
-def _is_deep(problem: PlacementProblem) -> bool:
-    return len(problem.path) > _MAX_EXACT_TIERS
-
-
-def _relaxation(problem: PlacementProblem, request: PlanRequest) -> PlacementProblem:
-    return without_queues(problem) if _searches_fleets(problem, request) else interval_relaxation(problem)
-
-
-def _credited_accuracy(candidate: Candidate, request: PlanRequest) -> float:
-    """Return a cascade's accuracy. A lead over the reference model counts only if chance does not explain it."""
-    sample = request.sample
-    reference_answers = sample.answers[:, sample.members.index(request.workload.reference)]
-    reference_accuracy = sample.mean(reference_answers == sample.labels)
-
-    # McNemar's test.
-    certificate = candidate.cascade.certificate
-    gains = 0 if certificate is None else certificate.gains
-    losses = 0 if certificate is None else certificate.losses
-    has_lead = gains - losses > _SIGNIFICANT_Z * math.sqrt(gains + losses)
-
-    accuracy = candidate.stats.accuracy
-    return round(accuracy if has_lead else min(accuracy, reference_accuracy), 9)
-
-
-def _calls_per_s(entry: _Entry) -> float:
-    return sum(entry.candidate.problem.demand_per_s.values())
-
-
-def _has_more_load(problem: PlacementProblem, other: PlacementProblem) -> bool:
-    """Return whether a problem is another with the same or a higher load on each model."""
-    if problem.tier_of != other.tier_of or problem.shared != other.shared or problem.offers != other.offers:
-        return False
-    if (problem.router_replicas, problem.is_fitted) != (other.router_replicas, other.is_fitted):
-        return False
-    return all(rate_per_s >= other.demand_per_s[member] for member, rate_per_s in problem.demand_per_s.items())
-
-
-def _may_gain(fitted: _Entry, standard: Sequence[_Entry]) -> bool:
-    """Return whether a candidate has a lower bound with fitted shares than is known without them."""
-    return all(
-        fitted.bound_usd_per_hour < entry.bound_usd_per_hour - _CHEAPER_USD_PER_HOUR
-        for entry in standard
-        if entry.candidate.cascade is fitted.candidate.cascade
-        and fitted.candidate.problem.is_fitted_from(entry.candidate.problem)
-    )
-
-
-def _searches_fleets(problem: PlacementProblem, request: PlanRequest) -> bool:
-    if request.effort is Effort.FULL:
-        return has_batches_only(problem)
-    return request.is_simulated and can_search_fleets(problem)
+    return any(entry.bound_usd_per_hour < math.inf for entry in entries_of(request))
 
 
 # --- The search ---
@@ -324,32 +188,32 @@ class _Search:
     """The state of `cheapest_fleet`: the candidates, and the best of them so far."""
 
     def __init__(
-        self, request: PlanRequest, entries: list[_Entry], judge: Judge, max_usd_per_hour: float = math.inf
+        self, request: PlanRequest, entries: list[Entry], judge: Judge, max_usd_per_hour: float = math.inf
     ) -> None:
         self._request = request
         self._entries = sorted(entries, key=lambda entry: (entry.total_bound_usd_per_hour, entry.precedence))
         self._judge = judge
         self._max_usd_per_hour = max_usd_per_hour
-        self._best: _Entry | None = None
+        self._best: Entry | None = None
 
-    def run(self) -> _Entry | None:
+    def run(self) -> Entry | None:
         """Search the candidates, and return the best. Those with fitted shares come last, and so must be cheaper."""
         standard = [entry for entry in self._entries if not entry.candidate.problem.is_fitted]
         self._make_passes(standard, self._request.progress)
 
-        fitted = [entry for entry in self._entries if entry not in standard and _may_gain(entry, standard)]
+        fitted = [entry for entry in self._entries if entry not in standard and may_gain(entry, standard)]
         self._make_passes(fitted, None)
         return self._best
 
-    def _make_passes(self, entries: list[_Entry], progress: Callable[[int, int], None] | None) -> None:
+    def _make_passes(self, entries: list[Entry], progress: Callable[[int, int], None] | None) -> None:
         for done, entry in enumerate(entries, start=1):
             self.solve(entry)
             if progress:
                 progress(done, len(entries))
 
         # A cascade that calls its models less often shows which fleets are too small for the others.
-        for entry in sorted(entries, key=lambda entry: (entry.total_bound_usd_per_hour, _calls_per_s(entry))):
-            if _searches_fleets(entry.candidate.problem, self._request):
+        for entry in sorted(entries, key=lambda entry: (entry.total_bound_usd_per_hour, calls_per_s(entry))):
+            if searches_fleets(entry.candidate.problem, self._request):
                 self.search_fleets(entry)
 
         for entry in entries:
@@ -361,8 +225,8 @@ class _Search:
         if self._best is None or isinstance(self._best.result, str):
             return
 
-        cheaper_usd_per_hour = self._best.result.total_usd_per_hour - _CHEAPER_USD_PER_HOUR
-        limit_usd_per_hour = cheaper_usd_per_hour - _CHEAPER_USD_PER_HOUR
+        cheaper_usd_per_hour = self._best.result.total_usd_per_hour - CHEAPER_USD_PER_HOUR
+        limit_usd_per_hour = cheaper_usd_per_hour - CHEAPER_USD_PER_HOUR
         rivals = [entry for entry in self._entries if entry.total_bound_usd_per_hour <= limit_usd_per_hour]
         if not all(entry.has_loose_bound for entry in rivals):
             return
@@ -420,7 +284,7 @@ class _Search:
             may_tie = entry.precedence[0] == best.precedence[0] and entry.total_bound_usd_per_hour <= max_usd_per_hour
             if may_tie and problem.quota.keys() == quota.keys():
                 limited = replace(entry.candidate, problem=replace(problem, max_gpus=max_gpus, quota=quota))
-                originals[_bounded_entry(limited, entry.precedence, self._request)] = entry
+                originals[bounded_entry(limited, entry.precedence, self._request)] = entry
 
         try:
             found = _Search(replace(self._request, progress=None), list(originals), self._judge, max_usd_per_hour).run()
@@ -434,12 +298,12 @@ class _Search:
         self._best.result = replace(found.result, problem=unlimited)
         return True
 
-    def solve(self, entry: _Entry) -> None:
+    def solve(self, entry: Entry) -> None:
         """Let the solver place a candidate within the analytic latency bound."""
         problem = entry.candidate.problem
         budget_usd_per_hour = self._budget_usd_per_hour(entry)
         if entry.bound_usd_per_hour == math.inf:
-            entry.result = describe_infeasibility(_relaxation(problem, self._request))
+            entry.result = describe_infeasibility(relaxation(problem, self._request))
             return
         if entry.bound_usd_per_hour > budget_usd_per_hour:
             entry.result = _describe_bound(entry)
@@ -448,7 +312,7 @@ class _Search:
         if not problem.gap and (shortlist := shortlisted(problem)) is not None:
             problem = replace(shortlist, gap=_SHORTLIST_GAP)
             entry.is_shortlisted = not entry.is_large
-        if entry.is_large and _is_deep(problem):
+        if entry.is_large and is_deep(problem):
             problem = replace(problem, gap=max(problem.gap, _DEEP_GAP))
         candidate = replace(entry.candidate, problem=problem)
 
@@ -464,7 +328,7 @@ class _Search:
             self._raise_bound(entry, result, bound_usd_per_hour)
         self._record(entry, result)
 
-    def solve_beyond_shortlist(self, entry: _Entry) -> None:
+    def solve_beyond_shortlist(self, entry: Entry) -> None:
         """Let the solver look for a better placement on all instance types."""
         candidate = entry.candidate
         budget_usd_per_hour = self._budget_usd_per_hour(entry)
@@ -487,15 +351,15 @@ class _Search:
             if self._best is None:
                 raise
 
-    def _raise_bound(self, entry: _Entry, result: PlacedCandidate | str, bound_usd_per_hour: float) -> None:
+    def _raise_bound(self, entry: Entry, result: PlacedCandidate | str, bound_usd_per_hour: float) -> None:
         """Adopt the solver's bound, unless fleets beyond the latency bound may cost less."""
         problem = entry.candidate.problem
 
         # With fitted shares, the solver may miss a packing. Only a solution then has a bound.
-        if not _searches_fleets(problem, self._request) and not (problem.is_fitted and isinstance(result, str)):
+        if not searches_fleets(problem, self._request) and not (problem.is_fitted and isinstance(result, str)):
             entry.bound_usd_per_hour = bound_usd_per_hour
 
-    def search_fleets(self, entry: _Entry) -> None:
+    def search_fleets(self, entry: Entry) -> None:
         """Try the fleets on which a candidate would beat the best so far."""
         candidate = entry.candidate
         budget_usd_per_hour = self._budget_usd_per_hour(entry)
@@ -511,7 +375,7 @@ class _Search:
         if is_too_expensive:
             return
 
-        easier = (other for other in self._entries if _has_more_load(candidate.problem, other.candidate.problem))
+        easier = (other for other in self._entries if has_more_load(candidate.problem, other.candidate.problem))
         same_dispatch = (other for other in easier if _dispatch(other) == _dispatch(entry))
         min_usd_per_hour = max(other.searched_usd_per_hour for other in same_dispatch)
         if min_usd_per_hour > budget_usd_per_hour:
@@ -530,14 +394,14 @@ class _Search:
         if placed is not None:
             self._record(entry, placed)
 
-    def _solve_relaxation(self, entry: _Entry, relaxed: PlacementProblem, max_usd_per_hour: float) -> Solution | None:
+    def _solve_relaxation(self, entry: Entry, relaxed: PlacementProblem, max_usd_per_hour: float) -> Solution | None:
         """Return the optimum without queues, and raise the entry's bound to it. A large entry keeps its first one."""
         remaining = self._request.remaining
         if entry.is_large and entry.relaxed is not None and (remaining is None or remaining() > 0):
             return merge_replicas(replace(relaxed, latency_s=math.inf), entry.relaxed)
         return self._tighten_bound(entry, relaxed, max_usd_per_hour)
 
-    def _tighten_bound(self, entry: _Entry, relaxed: PlacementProblem, max_usd_per_hour: float) -> Solution | None:
+    def _tighten_bound(self, entry: Entry, relaxed: PlacementProblem, max_usd_per_hour: float) -> Solution | None:
         """Raise an entry's bound to the optimum of its relaxation, and return that if it is within a price."""
         try:
             cutoff_usd_per_hour = max_usd_per_hour + 2 * USD_TOLERANCE
@@ -560,20 +424,20 @@ class _Search:
         problem = self._best.candidate.problem.at_utilization(best.problem.target_utilisation)
         return FleetResult(best, problem, self._solver_report(best), self._rejections(best))
 
-    def _budget_usd_per_hour(self, entry: _Entry) -> float:
+    def _budget_usd_per_hour(self, entry: Entry) -> float:
         """Return the highest rent and fees at which a candidate could beat the best so far."""
         if self._best is None or isinstance(self._best.result, str):
             return self._max_usd_per_hour - entry.candidate.mistakes_usd_per_hour
 
         best = self._best.result
         wins_ties = not self._loses_ties(entry) and entry.candidate.cascade is not best.cascade
-        margin_usd_per_hour = USD_TOLERANCE if wins_ties else -_CHEAPER_USD_PER_HOUR
+        margin_usd_per_hour = USD_TOLERANCE if wins_ties else -CHEAPER_USD_PER_HOUR
         return best.total_usd_per_hour + margin_usd_per_hour - entry.candidate.mistakes_usd_per_hour
 
-    def _loses_ties(self, entry: _Entry) -> bool:
+    def _loses_ties(self, entry: Entry) -> bool:
         return self._best is not None and entry.precedence > self._best.precedence
 
-    def _record(self, entry: _Entry, result: PlacedCandidate | str) -> None:
+    def _record(self, entry: Entry, result: PlacedCandidate | str) -> None:
         entry.result = result
         if isinstance(result, PlacedCandidate) and (self._best is None or entry.rank < self._best.rank):
             self._best = entry
@@ -618,7 +482,7 @@ class _Search:
 
     def _solver_report(self, best: PlacedCandidate) -> SolverReport:
         lowest_usd_per_hour = min(entry.total_bound_usd_per_hour for entry in self._entries)
-        is_proved = lowest_usd_per_hour > best.total_usd_per_hour - 2 * _CHEAPER_USD_PER_HOUR
+        is_proved = lowest_usd_per_hour > best.total_usd_per_hour - 2 * CHEAPER_USD_PER_HOUR
         bound_usd_per_hour = max(0.0, lowest_usd_per_hour - best.mistakes_usd_per_hour - best.charges_usd_per_hour)
 
         return SolverReport(
@@ -630,7 +494,7 @@ class _Search:
         )
 
 
-def _dispatch(entry: _Entry) -> list[str]:
+def _dispatch(entry: Entry) -> list[str]:
     return [tier.dispatch for tier in entry.candidate.cascade.tiers]
 
 
@@ -659,7 +523,7 @@ def _describe_miss(budget_usd_per_hour: float, candidate: Candidate) -> str:
     return f"misses the latency SLO on the fleets up to {describe_invoice(budget_usd_per_hour, candidate.problem)}"
 
 
-def _describe_bound(entry: _Entry) -> str:
+def _describe_bound(entry: Entry) -> str:
     text = f"costs at least {describe_invoice(entry.bound_usd_per_hour, entry.candidate.problem)}"
     mistakes_usd_per_hour = entry.candidate.mistakes_usd_per_hour
     return f"{text}, and ${mistakes_usd_per_hour:.3f} for mistakes" if mistakes_usd_per_hour else text

@@ -165,7 +165,7 @@ def test_only_the_cascade_that_misses_its_slo_gets_a_lower_target(monkeypatch):
 
     monkeypatch.setattr(acceptance.verify, "judged", needs_more_room)
     project = project_of(behind("small"), timed("small", 0.0001), timed("large", 0.01), rate_per_s=2000, latency_s=2.0)
-    monkeypatch.setattr("coe.scheduler.fleet.can_search_fleets", lambda _problem: False)
+    monkeypatch.setattr("coe.scheduler.fleet_entries.can_search_fleets", lambda _problem: False)
     request = replace(project.request, is_price_only=False)
 
     plan = schedule(request)
