@@ -175,6 +175,24 @@ def test_only_the_cascade_that_misses_its_slo_gets_a_lower_target(monkeypatch):
     assert plan.baseline.cost == schedule(request.for_cascades(LARGE)).cost
 
 
+def test_a_cascade_that_needs_an_extra_router_does_not_replace_a_plan_with_one_router():
+    def batched(member, seconds):
+        timings = tuple(BatchTiming(batch_size=size, latency_p50_s=s, latency_p99_s=s) for size, s in seconds.items())
+        return timed(member, 1.0).model_copy(update={"timings": timings})
+
+    ensemble = behind("small", "middle")
+    cheap = (timed("small", 0.005), batched("middle", {1: 0.00125, 2: 0.0025}))
+    large = batched("large", {1: 0.018, 4: 0.069, 16: 0.274})
+    request = project_of(ensemble, *cheap, large, rate_per_s=2640, latency_s=0.05).request.for_cascades(ensemble, LARGE)
+
+    several = cheapest_fleet(replace(request, extra_routers="if cheaper"))
+    single = cheapest_fleet(replace(request, extra_routers="if needed"))
+
+    assert several.best.problem.router_replicas > several.problem.router_replicas > 1
+    assert single.best.problem.router_replicas == 1
+    assert fleet.EXTRA_ROUTERS in single.solver.message
+
+
 def test_an_slo_that_queues_prevent_is_rejected_with_one_that_holds():
     project = project_of(LARGE, timed("large", 0.1), rate_per_s=5.5, latency_s=0.3)
     project = replace(project, prices=Prices(offers=(GPU.model_copy(update={"quota": 1}),)))
