@@ -51,7 +51,7 @@ from coe.serving.ledgers import open_ledger
 from coe.serving.live_totals import LiveTotals
 from coe.serving.readiness import Readiness
 from coe.serving.recorder import Recorder, drop_dead_nodes
-from coe.serving.replica_discovery import EVERY_S, follow
+from coe.serving.replica_discovery import EVERY_S
 from coe.serving.router_config import RouterSettings
 from coe.serving.shared_totals import SharedTotals
 from coe.serving.startup import Startup
@@ -318,8 +318,7 @@ class ActivePlan:
             yield BackgroundJob("drift state", self._drift.save_periodically)
 
         if self._settings.scaling is not None:
-            names = [placement.deployment for placement in self._placements]
-            yield BackgroundJob("replica counts", partial(follow, names, core.resize, running=self._cluster.running))
+            yield BackgroundJob("replica counts", partial(self._models.watch_replica_counts, core.resize))
         if self._reader is not None:
             yield BackgroundJob("dead nodes", partial(drop_dead_nodes, self._recorder, self._reader.alive_nodes))
         if self._watch is not None:

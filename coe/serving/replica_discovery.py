@@ -1,4 +1,4 @@
-"""Updates of a router when replicas and nodes come and go: it resizes its queues, and bills the nodes that exist.
+"""The running replicas of an application, as Ray Serve lists them.
 
 Serve and Ray are queried from a thread, since the answer takes some milliseconds and, while a controller restarts, longer.
 """
@@ -12,7 +12,7 @@ import pickle
 import threading
 import time
 import uuid
-from collections.abc import Callable, Collection, Mapping
+from collections.abc import Collection, Mapping
 from concurrent.futures import ThreadPoolExecutor
 from functools import lru_cache
 from typing import Any
@@ -161,25 +161,3 @@ class Replicas:
 
     def _id_of(self, deployment: str) -> Any:
         return private_api.DeploymentID(self._prefix + deployment, self._application)
-
-
-async def follow(
-    deployments: Collection[str],
-    resize: Callable[[str, int], None],
-    *,
-    running: Callable[[], Mapping[str, Collection[str]]],
-    every_s: float = EVERY_S,
-) -> None:
-    """Call `resize` for each of `deployments` whose number of running replicas has changed, for ever."""
-    known: dict[str, int] = {}
-    while True:
-        try:
-            counts = {name: len(replicas) for name, replicas in (await asyncio.to_thread(running)).items()}
-        except Exception as error:  # a controller that restarts does not answer for a while
-            log.warning("cannot get the list of replicas from Ray Serve: %s", error)
-            counts = {}
-        for deployment in deployments:
-            if deployment in counts and known.get(deployment) != counts[deployment]:
-                known[deployment] = counts[deployment]
-                resize(deployment, counts[deployment])
-        await asyncio.sleep(every_s)

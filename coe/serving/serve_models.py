@@ -5,7 +5,7 @@ from __future__ import annotations
 import asyncio
 import contextvars
 import logging
-from collections.abc import Collection, Mapping
+from collections.abc import Callable, Collection, Mapping
 
 import numpy as np
 import ray
@@ -152,6 +152,10 @@ class ServeModels(ModelAccess):
     def has_replica(self, deployment: str, /) -> bool:
         """Return whether a deployment has a running replica. Until Serve has listed them, it is assumed to have one."""
         return self._pool.has_replica(deployment)
+
+    async def watch_replica_counts(self, on_count: Callable[[str, int], None]) -> None:
+        """Report each deployment's number of replicas whenever it changes, until canceled."""
+        await self._pool.watch_replica_counts(on_count)
 
     def starting(self) -> Collection[str]:
         """Return the deployments that had yet to load for the first time at the latest poll."""

@@ -6,7 +6,7 @@ These classes describe a single router without Ray. `ServeModels` and `ServeClus
 from __future__ import annotations
 
 import asyncio
-from collections.abc import Collection, Mapping
+from collections.abc import Callable, Collection, Mapping
 
 from coe.cluster.nodes import Node
 from coe.router.queries import Call, MemberReply
@@ -35,6 +35,9 @@ class ModelAccess:
     def has_replica(self, _deployment: str, /) -> bool:
         """Return whether a deployment has a running replica."""
         return True
+
+    async def watch_replica_counts(self, on_count: Callable[[str, int], None]) -> None:
+        """Report each deployment's number of replicas whenever it changes. By default, none does."""
 
     def request_start(self, deployment: str) -> None:
         """Ask for a replica of a deployment that was scaled to zero."""

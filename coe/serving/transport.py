@@ -95,7 +95,9 @@ class ConnectionPool:
         # Replicas that respond through Serve but not on their own ports, perhaps because of a firewall.
         self._unreachable: dict[str, set[str]] = {}
         self._reconnect_schedules: dict[str, _ReconnectSchedule] = {}
-        self._without_replicas: set[str] = set()
+
+        self._replica_counts: dict[str, int] = {}
+        self._count_listeners: list[Callable[[str, int], None]] = []
 
         self._retries: dict[asyncio.Future[MemberReply], None] = {}  # keeps them from being garbage-collected
         self.calls = {"direct": 0, "serve": 0}
@@ -117,7 +119,7 @@ class ConnectionPool:
         If no replica is running, the call fails at once with `NoReplica`. Serve would queue it until one has started.
         """
         deployment = placement.deployment
-        if deployment in self._without_replicas:
+        if not self.has_replica(deployment):
             reply: asyncio.Future[MemberReply] = asyncio.get_running_loop().create_future()
             reply.set_exception(NoReplica(f"no replica of {deployment} is running"))
             return reply
@@ -196,16 +198,37 @@ class ConnectionPool:
 
     def set_running(self, running: Mapping[str, Collection[str]]) -> None:
         """Adopt a list of replicas, and disconnect from those that have stopped or belong to other routers."""
-        self._without_replicas = {deployment for deployment, replicas in running.items() if not replicas}
+        previous_counts = self._replica_counts
+        self._replica_counts = {deployment: len(replicas) for deployment, replicas in running.items()}
 
         for deployment in self._connections.keys() & running.keys():
             subset = replica_subset(running[deployment], running.get(ROUTER, ()), self._router_id)
             if subset != self._subsets[deployment]:
                 self._set_subset(deployment, subset)
 
+        for deployment, count in self._replica_counts.items():
+            if count != previous_counts.get(deployment):
+                for on_count in self._count_listeners:
+                    on_count(deployment, count)
+
+    async def watch_replica_counts(self, on_count: Callable[[str, int], None]) -> None:
+        """Report each deployment's number of replicas, now and whenever it changes, until canceled.
+
+        A change is reported before the next call. A router that polled on its own would, for up to a second, choose
+        deployments whose calls this pool rejects.
+        """
+        for deployment, count in self._replica_counts.items():
+            on_count(deployment, count)
+
+        self._count_listeners.append(on_count)
+        try:
+            await asyncio.Future()
+        finally:
+            self._count_listeners.remove(on_count)
+
     def has_replica(self, deployment: str) -> bool:
         """Return whether a deployment has a running replica. Until Serve has listed them, it is assumed to have one."""
-        return deployment not in self._without_replicas
+        return self._replica_counts.get(deployment) != 0
 
     def missing_replicas(self, deployment: str) -> frozenset[str]:
         """Return the IDs of the replicas that this router should be connected to but is not."""

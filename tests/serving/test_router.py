@@ -18,6 +18,8 @@ from coe.serving.router_config import LiveConfig, RouterSettings, item_format
 from coe.serving.self_check_alerts import SelfCheckAlerts
 from coe.serving.surroundings import ClusterView
 from coe.serving.transport import ConnectionPool
+from coe.types import Scaling
+from coe.types.plan_parts import Standby
 from coe.types.pool import Column
 from tests.serving.active_plan_case import quick
 from tests.support import report_case
@@ -44,13 +46,14 @@ class StandInServe(ClusterView):
         super().__init__(router_id="not-the-leader")
         self.replicas = SimpleNamespace(running=self.running, refresh=self.running)
         self.servers = {}
+        self.at_zero = set()
 
     def deploy(self, plan):
-        added = {placement.deployment for placement in plan.placements} - self.servers.keys()
+        added = {placement.deployment for placement in plan.all_placements} - self.servers.keys()
         self.servers = self.servers | {name: ReplicaServer("replica", HERE, lambda: first_class) for name in added}
 
     def running(self):
-        return {name: {"replica": "node"} for name in self.servers}
+        return {name: {} if name in self.at_zero else {"replica": "node"} for name in self.servers}
 
     def new_handle(self, deployment):
         return SimpleNamespace(predict=SimpleNamespace(remote=self.servers[deployment].predict))
@@ -88,10 +91,10 @@ def cluster(monkeypatch):
 
 
 @asynccontextmanager
-async def started(cluster):
-    cluster.deploy(PLAN)
+async def started(cluster, plan=PLAN, scaling=None):
+    cluster.deploy(plan)
     handles = {name: cluster.new_handle(name) for name in cluster.servers}
-    router = RouterOutsideServe(LiveConfig(PLAN), RouterSettings(), handles)
+    router = RouterOutsideServe(LiveConfig(plan), RouterSettings(scaling=scaling), handles)
 
     try:
         async with asyncio.timeout(TIMEOUT_S):
@@ -166,6 +169,30 @@ def test_calls_stay_direct_when_models_move_and_move_back(cluster):
             assert await is_answered_directly(router)
             assert router._active.plan == PLAN
             router.check_health()
+
+    asyncio.run(run())
+
+
+@pytest.mark.parametrize("changes_plan", [False, True])
+def test_no_answer_is_degraded_when_a_standby_stops_as_the_planned_replica_starts(cluster, changes_plan):
+    planned = PLAN.placements[0]
+    spare = planned.model_copy(update={"node_type": "a100-node", "is_standby": True})
+    standby = Standby(placement=spare, offer=PLAN.offer("a100-node"), nodes=4, profile_origin="")
+    plan = PLAN.model_copy(update={"standbys": (standby,)})
+
+    async def run():
+        async with started(cluster, plan, Scaling()) as router:
+            for stopped in (spare, planned, spare):
+                cluster.at_zero = {stopped.deployment}
+                while router._models.has_replica(stopped.deployment):
+                    await asyncio.sleep(0)
+                if changes_plan:
+                    await router.reconfigure({"plan": plan.model_copy(update={"name": stopped.node_type})})
+
+                response = await router.predict(np.zeros((1, *PLAN.pool.input_shape)), timeout_s=TIMEOUT_S / 2)
+                (answer,) = response["answers"]
+                assert (answer["tier"], answer["degraded"]) == (1, False)
+                assert not router._active._failure_counts
 
     asyncio.run(run())
 

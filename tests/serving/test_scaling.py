@@ -32,8 +32,8 @@ from coe.router.scaling import (
     replicas_by_ongoing_requests,
 )
 from coe.serving.app import CascadeArgs, build
-from coe.serving.replica_discovery import follow
 from coe.serving.scaling_policy import ROUTER, member_options, rate, router_options
+from coe.serving.transport import ConnectionPool
 from coe.serving.work_report import WorkReport
 from coe.storage.files import read, to_yaml
 from coe.types import Access, Scaling
@@ -281,7 +281,7 @@ def test_the_router_hears_of_changes_only_and_outlives_a_controller() -> None:
     told: list[tuple[str, int]] = []
     answers: list[Mapping[str, str] | None] = [
         {},
-        {"a": "x", "b": "yz", "other": "vw"},
+        {"a": "x", "b": "yz"},
         {"a": "y", "b": "xz"},
         None,
         {"a": "xyz", "b": ""},
@@ -296,8 +296,14 @@ def test_the_router_hears_of_changes_only_and_outlives_a_controller() -> None:
         return answer
 
     async def followed() -> None:
+        pool = ConnectionPool([], running, None, None, every_s=0.0)
+        watch = asyncio.create_task(pool.watch_replica_counts(lambda *count: told.append(count)))
         with pytest.raises(asyncio.CancelledError):
-            await follow(["a", "b"], lambda d, n: told.append((d, n)), running=running, every_s=0.0)
+            await pool.maintain_connections()
+
+        watch.cancel()
+        await asyncio.wait([watch])
+        pool.set_running({"a": ""})
 
     asyncio.run(followed())
     assert told == [("a", 1), ("b", 2), ("a", 3), ("b", 0)]
