@@ -28,7 +28,7 @@ from coe.releases.modules import install
 
 install()
 
-__version__ = "0.10.0"
+__version__ = "0.11.0"
 
 if TYPE_CHECKING:
     from coe.cascade.certify import certify

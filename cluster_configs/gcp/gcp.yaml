@@ -97,7 +97,7 @@ initialization_commands:
 setup_commands:
 - command -v g++ || (sudo apt-get update && sudo apt-get install -y --no-install-recommends g++)
 - pip install --no-cache-dir -r /home/ray/deploy/requirements.txt
-- pip install --no-index --no-deps /home/ray/deploy/wheels/coe-0.10.0-py3-none-any.whl
+- pip install --no-index --no-deps /home/ray/deploy/wheels/coe-0.11.0-py3-none-any.whl
 head_setup_commands:
 - pip install google-api-python-client==1.7.8
 worker_setup_commands: []
