@@ -1,5 +1,6 @@
 """`coe.yaml`, the one file that a user writes: models, data, machines and promises.
 
+    defaults: 2
     models:
       ridge: ridge.skops
       trees: trees.onnx
@@ -15,6 +16,7 @@ from __future__ import annotations
 
 import re
 import shlex
+from operator import attrgetter
 from pathlib import Path
 from typing import Annotated, Any, ClassVar, Literal, Self
 
@@ -33,6 +35,7 @@ from pydantic import (
 from coe.data.labels import spelled
 from coe.errors import InvalidInput, Problem, did_you_mean
 from coe.project.by_class import MistakePrices, Prevalence
+from coe.project.defaults import TABLES, validate_number, with_defaults
 from coe.project.entries import Places, TierEntry, as_tuple
 from coe.project.price_settings import PriceSettings
 from coe.project.promise import Accuracy as Accuracy  # the import path of earlier releases
@@ -43,6 +46,8 @@ from coe.project.quantities import share
 from coe.project.sites import SiteSettings
 from coe.project.traffic import Traffic
 from coe.storage import files
+from coe.storage.parsing import LineNumbers
+from coe.storage.validation import validate
 from coe.types import BEST, Access, Audits, FrozenModel, LedgerLimits, Name, PositiveCount, Tracing
 from coe.types.answer_cache import AnswerCacheLimits
 from coe.types.base import ExtendedModel
@@ -302,6 +307,8 @@ class ProjectFile(FrozenModel):
 
     name: Name | None = None
     """Project name; defaults to the folder name."""
+    defaults: Annotated[int, BeforeValidator(validate_number), Field(exclude=True)] = 1
+    """The table of defaults for omitted keys. Write `2`; without it, a project keeps the defaults of release 0.10.0."""
     models: Annotated[
         dict[Name, Annotated[str | dict[str, Any], BeforeValidator(_model)]],
         Field(min_length=1),
@@ -459,6 +466,10 @@ class ProjectFile(FrozenModel):
         named = BEST if self.promise is None else (self.promise.differs or self.promise.accuracy).of
         return next(iter(self.models)) if named == BEST and len(self.models) == 1 else named
 
+    def has_table_value(self, key: str) -> bool:
+        """Return whether a dotted key has the value that `defaults` gives it. If it has no effect, that is no mistake."""
+        return any(row.key == key and row.value == attrgetter(key)(self) for row in TABLES[self.defaults])
+
     @field_validator("service")
     @classmethod
     def _set_ceiling(cls, service: ServiceSettings, info: ValidationInfo) -> ServiceSettings:
@@ -530,6 +541,20 @@ class ProjectFile(FrozenModel):
         return self
 
 
+def read_settings(path: Path) -> ProjectFile:
+    """Read a `coe.yaml`, and apply its table of defaults. Raises `InvalidInput` with every mistake in it."""
+    keys, line_numbers = files.load_keys(path)
+    return parse_settings(path, keys, line_numbers)
+
+
+def parse_settings(path: Path, keys: dict[str, Any], line_numbers: LineNumbers) -> ProjectFile:
+    """Return the settings that a file's keys stand for. The path and the line numbers are for errors."""
+    written = validate(path, keys, line_numbers, ProjectFile)
+    if not TABLES[written.defaults]:
+        return written
+    return validate(path, with_defaults(keys, written, written.defaults), line_numbers, ProjectFile)
+
+
 def read_project(folder: Path) -> ProjectFile:
     """The `coe.yaml` of a folder. Raises `InvalidInput` with every mistake in it."""
     path = folder / FILE
@@ -541,7 +566,7 @@ def read_project(folder: Path) -> ProjectFile:
             remedy = f"create one in that folder: coe init {shlex.quote(str(folder))}"
         raise InvalidInput(Problem(str(path), "does not exist", remedy=remedy))
 
-    project = files.read_plain(path, ProjectFile)
+    project = read_settings(path)
     if project.prices is not None:
         project.prices.resolve_in(folder)
     return project

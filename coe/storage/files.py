@@ -50,6 +50,7 @@ __all__ = [
     "LAZY_KINDS",
     "check_place",
     "dotted",
+    "load_keys",
     "of_user",
     "parsed",
     "read",
@@ -122,7 +123,7 @@ def read(path: str | Path, noun: type[ModelT]) -> ModelT:
         InvalidInput: With every error in the file.
         WrongKind: If the file is readable but has another kind.
     """
-    data, line_numbers = _load(path)
+    data, line_numbers = load_keys(path)
 
     expected = str(noun.model_fields["kind"].default)
     if data.get("kind") != expected:
@@ -132,7 +133,7 @@ def read(path: str | Path, noun: type[ModelT]) -> ModelT:
 
 def read_plain(path: str | Path, model: type[ModelT]) -> ModelT:
     """Read a file that has no `kind` key, such as `coe.yaml`."""
-    data, line_numbers = _load(path)
+    data, line_numbers = load_keys(path)
     return validate(Path(path), data, line_numbers, model)
 
 
@@ -155,7 +156,7 @@ def read_any(path: str | Path) -> Any:
     if Path(path).suffix == ".npz":
         return read_predictions(path)
 
-    data, line_numbers = _load(path)
+    data, line_numbers = load_keys(path)
     kind = data.get("kind")
     if not isinstance(kind, str) or kind not in KINDS | LAZY_KINDS:
         raise wrong_kind_error(path, kind, " or ".join(KINDS | LAZY_KINDS))
@@ -166,7 +167,7 @@ def read_any(path: str | Path) -> Any:
 
 def read_prices(path: str | Path) -> Prices:
     """Read a price list, or a fleet whose node counts become the quotas."""
-    data, line_numbers = _load(path)
+    data, line_numbers = load_keys(path)
 
     kind = data.get("kind")
     if kind == "fleet":
@@ -183,7 +184,7 @@ def validated(where: str, data: Mapping[str, Any], model: type[ModelT]) -> Model
 
 def yaml_mapping(path: str | Path) -> dict[str, Any]:
     """Read any YAML mapping, such as a Ray config, without validating it."""
-    data, _ = _load(path)
+    data, _ = load_keys(path)
     return data
 
 
@@ -256,7 +257,7 @@ class _Dumper(PortableDumper):
         return super().represent_sequence(tag, sequence, flow_style=flow_style)
 
 
-def _load(path: str | Path) -> tuple[dict[str, Any], LineNumbers]:
+def load_keys(path: str | Path) -> tuple[dict[str, Any], LineNumbers]:
     """Parse a file, and migrate it if an earlier release wrote it."""
     path = Path(path)
     data, line_numbers = parse_mapping(path)

@@ -35,7 +35,7 @@ def image_notes(plans: Plans, plan: Plan, request: PlanRequest) -> Iterator[Note
     file = plans.project.file
     pool = plans.students.pool
     if not pool.is_picture:
-        if file.preprocessing == "fast":
+        if file.preprocessing == "fast" and not file.has_table_value("preprocessing"):
             remedy = "Add `resize` to the ONNX and torch models, or remove it." if pool.is_pixels else "Remove it."
             yield Note(
                 "preprocessing_unused",

@@ -36,7 +36,7 @@ from coe.project.classifiers.deployment_record import (
 )
 from coe.project.classifiers.project import ClassifierProject
 from coe.project.classifiers.stages.observations import stored_observations
-from coe.project.file import FILE, ProjectFile
+from coe.project.file import FILE, ProjectFile, read_settings
 from coe.project.folder import Notify, ProjectFolder
 from coe.project.history import RECORD, RELEASES, SAMPLES, SOURCES, History, Release
 from coe.project.project_data import ProjectData
@@ -285,7 +285,7 @@ def _open_release(project: ProjectFolder, folder: Path) -> Deployable:
 
 def _settings(project: ProjectFolder, folder: Path) -> ProjectFile:
     """Return the release's `coe.yaml`, with the current values of the settings that its plan does not depend on."""
-    kept = files.read_plain(folder / FILE, ProjectFile)
+    kept = read_settings(folder / FILE)
     if kept.prices is not None:
         kept.prices.resolve_in(project.folder)
 
