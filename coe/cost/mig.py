@@ -4,8 +4,10 @@ from __future__ import annotations
 
 import re
 
+from coe.cost import accelerators
+from coe.cost.gpu_table import USUAL_MIG_SLICES
+
 _PROFILE = re.compile(r"(?<![a-z0-9.])(?:(?P<compute>\d)c\.)?(?P<slices>\d)g\.\d+gb\b", re.IGNORECASE)
-_WITH_FOUR_SLICES = re.compile(r"\b(A30|RTX-PRO-6000)\b", re.IGNORECASE)
 
 
 def mig_profile(accelerator: str) -> str | None:
@@ -19,4 +21,7 @@ def gpu_fraction(accelerator: str) -> float:
     match = _PROFILE.search(accelerator)
     if match is None:
         return 1.0
-    return int(match["compute"] or match["slices"]) / (4 if _WITH_FOUR_SLICES.search(accelerator) else 7)
+
+    name = re.sub(r"MIG", "", accelerator[: match.start()], flags=re.IGNORECASE).strip("-_ ")
+    whole = accelerators.find(name)
+    return int(match["compute"] or match["slices"]) / (whole.mig_slices if whole else USUAL_MIG_SLICES)

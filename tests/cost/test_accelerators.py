@@ -9,7 +9,8 @@ from hypothesis import given
 from hypothesis import strategies as st
 
 from coe.cluster.labels import label_value
-from coe.cost.accelerators import ACCELERATORS, AMBIGUOUS, accelerator, find, ray_type
+from coe.cost.accelerators import ACCELERATORS, AMBIGUOUS, accelerator, find, maker_of, ray_type
+from coe.cost.mig import gpu_fraction
 from coe.errors import InvalidInput
 
 
@@ -35,6 +36,11 @@ from coe.errors import InvalidInput
         ("NVIDIA GH200 Grace Hopper Superchip 96GB", None, "GH200-96GB"),
         ("RTX A6000 (48 GB)", None, "A6000"),
         ("rtx-pro-server-6000", 96.0, "RTX-PRO-6000"),
+        ("NVIDIA RTX PRO 4500 Blackwell Server Edition", 31.4, "RTX-PRO-4500"),
+        ("NVIDIA RTX PRO 6000 Blackwell Workstation Edition", 95.6, "RTX-PRO-6000-Blackwell-Workstation"),
+        ("NVIDIA H200 NVL", 140.4, "H200-NVL"),
+        ("NVIDIA A10-24Q", 23.9, "A10"),
+        ("NVIDIA A10-4Q", 4.0, "A10-4Q"),
         ("AMD Instinct MI300X-NPS1-SPX-192GB-750W", None, "MI300X"),
     ],
 )
@@ -99,3 +105,21 @@ def test_datasheet_values_are_plausible() -> None:
     assert t4.peak_flops_per_s("fp16") == 65e12
     assert t4.bandwidth_bytes_per_s == 320e9
     assert accelerator("K80").peak_flops_per_s("fp16") is None
+
+
+@pytest.mark.parametrize(
+    ("maker", "names"),
+    [
+        ("NVIDIA", ["T4", "A100", "RTX-4000-Ada", "NVIDIA L20", "GB10", "V100S-PCIE-32GB", "TITAN-RTX"]),
+        ("AMD", ["MI300X", "AMD Instinct MI325X", "Radeon-PRO-V710"]),
+        (None, ["TPU-v5e", "Gaudi2", "Trainium", "Arc-A770", "V710"]),
+    ],
+)
+def test_the_maker_of_an_unlisted_gpu_follows_from_its_product_line(maker: str | None, names: list[str]) -> None:
+    assert {maker_of(name) for name in names} == {maker}
+
+
+def test_a_mig_instance_is_a_share_of_its_own_gpus_slices() -> None:
+    names = ["A30-MIG-1g.6gb", "RTX-PRO-6000-MIG-2g.48gb", "A100-40GB-MIG-3g.20gb", "H20-MIG-1g.12gb"]
+
+    assert [gpu_fraction(name) for name in names] == [1 / 4, 1 / 2, 3 / 7, 1 / 7]

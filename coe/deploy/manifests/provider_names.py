@@ -21,18 +21,7 @@ _INSTANCE = {
 _REGION = re.compile(r"[a-z]+(-[a-z]+)+-?[0-9]+")
 """Names of regions, such as ``us-east-1`` and ``us-central1``."""
 
-GOOGLE_ACCELERATORS = {
-    "P4": "nvidia-tesla-p4",
-    "P100": "nvidia-tesla-p100",
-    "V100-16GB": "nvidia-tesla-v100",
-    "T4": "nvidia-tesla-t4",
-    "L4": "nvidia-l4",
-    "A100-40GB": "nvidia-tesla-a100",
-    "A100-80GB": "nvidia-a100-80gb",
-    "H100-80GB": "nvidia-h100-80gb",
-    "H200": "nvidia-h200-141gb",
-    "B200": "nvidia-b200",
-}
+GOOGLE_ACCELERATORS = {gpu.name: gpu.google_type for gpu in accelerators.ACCELERATORS if gpu.google_type}
 """Our name -> Google's, which is the same in Compute Engine and as the value of ``cloud.google.com/gke-accelerator``."""
 
 _GOOGLE_BUILT_IN = re.compile(r"(a[2-4]|g[24])-")
@@ -74,7 +63,7 @@ def known_accelerator(offer: Offer) -> accelerators.Accelerator | None:
 def google_accelerator(offer: Offer) -> str | None:
     """Google's name of the offer's accelerator; None where it is unknown."""
     found = known_accelerator(offer)
-    return None if found is None else GOOGLE_ACCELERATORS.get(found.name)
+    return None if found is None else found.google_type
 
 
 def google_built_in(machine_type: str) -> bool:
@@ -92,7 +81,5 @@ def device_resource(offer: Offer) -> str | None:
     if offer.accelerators_per_node and (profile := mig_profile(offer.accelerator)):
         return f"nvidia.com/mig-{profile}"
 
-    found = known_accelerator(offer)
-    if found is None:
-        return None
-    return "amd.com/gpu" if found.source.startswith("AMD") else NVIDIA_GPU
+    maker = accelerators.maker_of(offer.accelerator) if offer.accelerators_per_node else None
+    return {"NVIDIA": NVIDIA_GPU, "AMD": "amd.com/gpu"}.get(maker or "")

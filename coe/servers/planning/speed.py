@@ -33,7 +33,6 @@ TESTED = ("A100", "H100-80GB", "H200", "GH200", "B200")
 SLOTS = 256
 """The requests that a server runs at once, unless its command says otherwise."""
 
-_WITH_FP8 = ("L4", "H100", "H200", "GH200", "B200", "RTX-4090", "RTX-5090", "RTX-6000-Ada", "MI300X")
 _FITTING_ROUNDS = 500
 
 
@@ -73,7 +72,7 @@ def estimated(size: ModelSize, card: Accelerator, cards: int = 1) -> ServerSpeed
     if flops is None or bandwidth is None:
         return None
     bytes_each = size.weight_bytes / size.parameters
-    if 0.9 < bytes_each < 1.5 and card.name.startswith(_WITH_FP8):
+    if 0.9 < bytes_each < 1.5 and card.has_fp8:
         flops *= 2
     token_s = 2 * size.active_parameters / (FLOPS_REACHED * flops * cards * PARALLEL_EFFICIENCY ** math.log2(cards))
     byte_s = 1 / (BANDWIDTH_REACHED * bandwidth * cards)
@@ -86,7 +85,7 @@ def estimated(size: ModelSize, card: Accelerator, cards: int = 1) -> ServerSpeed
         experts_s=in_experts * bytes_each * byte_s,
         expert_share=size.expert_share,
     )
-    return speed.slower(SLOWER_ON_AMD) if card.name.startswith("MI") else speed
+    return speed.slower(SLOWER_ON_AMD) if card.maker == "AMD" else speed
 
 
 def fitted(runs: Sequence[SpeedRun], prior: ServerSpeed | None = None) -> ServerSpeed:
