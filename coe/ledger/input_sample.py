@@ -228,13 +228,26 @@ def read_sample_files(folder: Path, now_s: float) -> dict[str, bytes]:
     return contents
 
 
-def delete_expired(folder: Path, now_s: float) -> None:
-    """Delete the expired reservoirs in a folder, including those of stopped routers and the drafts of killed ones."""
+def delete_expired(folder: Path, now_s: float) -> int:
+    """Delete a folder's expired reservoirs and the drafts of killed routers, and return the number of their queries."""
+    queries = 0
     try:
         for name in expired_names([path.name for path in folder.glob(DRAFT_PATTERN)], now_s):
+            at_s = sampled_times_s(folder / name)
             (folder / name).unlink(missing_ok=True)
+            queries += len(at_s)
     except OSError as error:
         log.warning("cannot delete an expired sample of inputs: %s", error)
+    return queries
+
+
+def sampled_times_s(path: Path) -> list[float]:
+    """Return the time of each query in a reservoir's file. An unreadable file has none."""
+    try:
+        with path.open("rb") as file:  # the header is enough, and the inputs may be large
+            return [float(at_s) for _, at_s, *_ in orjson.loads(file.readline())["rows"]]
+    except (OSError, ValueError, LookupError, TypeError):
+        return []
 
 
 def expired_names(names: Iterable[str], now_s: float) -> list[str]:

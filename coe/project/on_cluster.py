@@ -17,10 +17,10 @@ from coe.deploy.local_cluster import default_address
 from coe.deploy.reachability import require_answer
 from coe.errors import Command, InvalidInput, Unavailable
 from coe.ledger import LedgerReader, plans_in
-from coe.ledger.input_sample import delete_expired
 from coe.ledger.part import PLAN
 from coe.ledger.unwritten import UNWRITTEN
 from coe.project.deployed_files import outdated_notice
+from coe.project.retention import expire_samples
 from coe.project.running import RunningService, running
 from coe.storage import files
 from coe.storage.permissions import private_folder, private_mode
@@ -87,7 +87,7 @@ def update_command(project: ProjectFolder) -> Command:
 def delete_expired_inputs(project: ProjectFolder) -> None:
     """Delete the expired samples of live queries that routers left on this machine."""
     for folder in (project.cache.path(LEDGER), Path(remote_ledger(project)).expanduser()):
-        delete_expired(folder, time.time())
+        expire_samples(folder, time.time())
 
 
 def collect(project: ProjectFolder, *, every_line: bool = False, is_optional: bool = False) -> Found:

@@ -1,60 +1,44 @@
-"""The rule that expires the live queries in `.coe`.
+"""The expiry of the live queries in `.coe`, under the policies of `coe.project.retention_policy`.
 
 A query is deleted when it is older than `history_days`, or when the key that asked for it is removed. A file that
 cannot lose single rows goes with its oldest query. The data that `coe.yaml` names always stays, as does every file
-that `coe` did not write. A project without a history or `history_days` has chosen no retention, so its exports only
-cause a warning.
+that `coe` did not write.
 """
 
 from __future__ import annotations
 
 import logging
 import math
-import os
-import re
 import shutil
-from collections.abc import Callable, Iterator, Sequence
+from collections.abc import Callable
 from contextlib import suppress
 from dataclasses import dataclass
-from datetime import UTC, datetime
-from functools import partial
+from functools import cache, cached_property, partial
 from pathlib import Path
 
 import numpy as np
-import orjson
 
-from coe.data.named_images import named_images
 from coe.errors import CoeError
-from coe.ledger.input_sample import delete_expired
+from coe.ledger.input_sample import delete_expired, sampled_times_s
 from coe.project.cache import ProjectCache
-from coe.project.layout import (
-    EMBEDDED_DATA,
-    EMBEDDINGS,
-    EXPORTS,
-    HELD_OUT_FILE,
-    HISTORY_FILE,
-    HISTORY_FOLDER,
-    LAST_EXPORT,
-    SETTINGS_FILE,
-    TRAINING_FILE,
+from coe.project.exports import Export, list_exports, query_times_s, unfinished_files
+from coe.project.layout import EMBEDDED_DATA, EMBEDDINGS, EXPORTS, HISTORY_FILE, HISTORY_FOLDER, LAST_EXPORT
+from coe.project.retention_policy import (
+    OPTED_OUT_S,
+    Key,
+    RetentionPolicy,
+    RowSettings,
+    policies_in_git,
+    policy_of,
+    policy_of_latest_round,
+    written_ages_s,
 )
 from coe.project.rounds import Rounds, merge_rounds
-from coe.storage.permissions import private_folder
-from coe.storage.versioned import read_fields, write_fields
-from coe.types import LedgerLimits
+from coe.storage.versioned import read_fields
 from coe.types.billing import DAY_S
-from coe.types.sums import HOUR_S
 
 log = logging.getLogger("coe")
 
-_AGE_FILE = ".export.json"
-
-_TIME_FORMAT = "%Y%m%dT%H%M%S"
-_EXPORT_NAME = re.compile(r"(\d{8}T\d{6})(\+*|-[0-9a-f]{6})")
-_UNFINISHED_FILE = re.compile(r"\.[0-9a-f]{32}\.tmp|\.(\.export|round)\.json\.\w{8}")
-_IMAGE_FILE = re.compile(r"\d{6,}\.(png|webp|jpg)")
-_EXPORT_FILES = ("rows.jsonl", "rows.npz", TRAINING_FILE, HELD_OUT_FILE, SETTINGS_FILE, _AGE_FILE)
-"""In the order of their deletion, so that an interrupted one still knows the age."""
 _BACKUP_OF_0_9 = f"{EXPORTS}/saved-results"
 
 
@@ -64,120 +48,136 @@ class PrivateRows:
 
     Attributes:
         cache: The `.coe` folder.
-        limits: The value of `service.ledger`.
-        data_files: The files and folders that `data` names.
+        settings: Those of the present `coe.yaml`.
+        is_read_only: Whether the folder can be neither locked nor changed.
     """
 
     cache: ProjectCache
-    limits: LedgerLimits
-    data_files: Sequence[Path]
+    settings: RowSettings
+    is_read_only: bool = False
 
     def expire(self, now_s: float) -> None:
         """Delete all expired queries. A store that fails causes a warning, and does not stop the others."""
-        history_s = self.limits.history_days * DAY_S
-        export_s = max(history_s, self.limits.input_hours * HOUR_S)  # the routers keep the same queries that long
-        history_cutoff_s = now_s - history_s if self.limits.history_rows else math.inf
-        export_cutoff_s = now_s - export_s if self.limits.input_rows else math.inf
-
         steps: list[Callable[[], None]] = [
-            partial(delete_expired, self.cache.path("ledger"), now_s),
-            self._delete_leftovers,
-            partial(self._expire_last_export, export_cutoff_s),
+            partial(self._expire_last_export, now_s),
+            *(partial(self._expire_export, export, now_s) for export in list_exports(self.cache)),
+            partial(self._expire_history, now_s),  # after the exports, because it shows that they have a retention
         ]
-        for folder in self._unused_exports():
-            is_round = (folder / SETTINGS_FILE).exists()
-            steps.append(partial(self._expire_export, folder, history_cutoff_s if is_round else export_cutoff_s))
-
-        # The history goes after the exports, because it shows that they have a retention.
-        steps += [partial(self._expire_history, history_cutoff_s), self._expire_embeddings]
+        if not self.is_read_only:
+            samples = partial(expire_samples, self.cache.path("ledger"), now_s)
+            steps += [samples, self._delete_leftovers, self._expire_embeddings]
 
         for step in steps:
             try:
                 step()
             except (OSError, CoeError) as error:
-                log.warning("expired queries may remain in %s: %s", self.cache.folder, error)
-
-    def create_export(self, oldest_s: float, now_s: float) -> Path:
-        """Create the folder for an export whose oldest query has this time. Its name is unique among clones."""
-        self.cache.make_folder()
-        name = f"{datetime.fromtimestamp(now_s, UTC):{_TIME_FORMAT}}-{os.urandom(3).hex()}"
-
-        folder = private_folder(self.cache.path(f"{EXPORTS}/{name}"))
-        write_fields(folder / _AGE_FILE, {"oldest_s": oldest_s})
-        return folder
+                _warn_once(f"expired queries may remain in {self.cache.folder}: {error}")
 
     def delete_unused_exports(self) -> None:
-        """Delete the exports and rounds that `data` does not name, whatever their age."""
-        for folder in self._unused_exports():
-            self.delete_export(folder)
+        """Delete the exports and rounds that no version of `data` names, whatever their age."""
+        for export in list_exports(self.cache):
+            if not any(self._is_named(export.folder, policy) for policy in (self._present, *self._in_git)):
+                self._delete_export(export, "a new export replaces them")
         self._expire_embeddings()
 
-    def delete_export(self, folder: Path) -> None:
-        """Delete the files that `coe` wrote to an export's folder, and the folder if it has no others."""
-        images = _files_like(_IMAGE_FILE, folder)
-        named = self._named_images() if images else set()
-        unused = [path for path in images if path.resolve() not in named]
+    def history_max_age_s(self) -> float:
+        """Return the age at which a query leaves the history."""
+        return max(policy.max_age_s["history_rows"] for policy in (self._present, *self._in_git))
 
-        for path in (*unused, *_files_like(_UNFINISHED_FILE, folder), *(folder / name for name in _EXPORT_FILES)):
-            path.unlink(missing_ok=True)
-        with suppress(OSError):
-            folder.rmdir()
+    # --- The rule ---
 
-    def oldest_query_s(self, folder: Path) -> float:
-        """Return the time of an export's oldest query. Up to 0.9.0, exports did not record it, so it is estimated."""
-        with suppress(OSError, ValueError, KeyError, TypeError):
-            return float(read_fields(folder / _AGE_FILE)["oldest_s"])
+    @cached_property
+    def _present(self) -> RetentionPolicy:
+        return policy_of(self.settings, self.cache)
 
-        written_s = folder.stat().st_mtime
-        if name := _EXPORT_NAME.fullmatch(folder.name):
-            with suppress(ValueError):
-                written_s = datetime.strptime(name[1], _TIME_FORMAT).replace(tzinfo=UTC).timestamp()
-        return min(written_s - self.limits.input_hours * HOUR_S, _oldest_answered_s(folder / TRAINING_FILE))
+    @cached_property
+    def _in_git(self) -> list[RetentionPolicy]:
+        return list(policies_in_git(self._present, self.cache))
 
-    def _expire_history(self, cutoff_s: float) -> None:
+    def _exceeded_limit_s(self, path: Path, key: Key, age_s: float) -> float | None:
+        """Return the age limit under which a store's oldest query is deleted now, or None if it stays."""
+
+        def limit_s(policy: RetentionPolicy) -> float:
+            return math.inf if self._is_named(path, policy) else policy.max_age_s[key]
+
+        if age_s < limit_s(self._present):  # the usual case, which needs no Git
+            return None
+
+        policies = (self._present, *self._in_git, policy_of_latest_round(self.settings, self.cache))
+        longest = max(filter(None, policies), key=limit_s)
+        if age_s < limit_s(longest):
+            _warn_once(
+                f"keeping {path}, which this coe.yaml would expire, because {longest.source} needs it. "
+                "Delete it if you will not return to that version"
+            )
+            return None
+
+        if self.is_read_only:
+            _warn_once(f"{path} is read-only, so it keeps live queries although {_rule(key, limit_s(longest))}")
+            return None
+        return limit_s(longest)
+
+    def _is_named(self, path: Path, policy: RetentionPolicy) -> bool:
+        """Return whether `data` names a path, something in it, or a folder of exports that holds it."""
+        path = path.resolve()
+        exports = self.cache.path(EXPORTS).resolve()
+        return any(
+            named.is_relative_to(path) or (path.is_relative_to(named) and named.is_relative_to(exports))
+            for named in map(Path.resolve, policy.data_files)
+        )
+
+    # --- The stores ---
+
+    def _expire_history(self, now_s: float) -> None:
         path = self.cache.path(HISTORY_FILE)
-        if not path.exists() or self._is_named(path) or _oldest_answered_s(path) > cutoff_s:
+        if not path.exists():
+            return
+
+        ages_s = now_s - query_times_s(path)
+        limit_s = self._exceeded_limit_s(path, "history_rows", ages_s.max(initial=0.0))
+        if limit_s is None:
             return
 
         from coe.project.answered_rows import delete_answered_rows  # imports SciPy
 
         merge_rounds(self.cache, Rounds())  # up to 0.9.0, the error budget was stored with the rows
-        if cutoff_s < math.inf:
-            delete_answered_rows(path, cutoff_s)
-            return
+        if limit_s == OPTED_OUT_S:
+            path.unlink()
+            with suppress(OSError):
+                path.parent.rmdir()
+        else:
+            delete_answered_rows(path, now_s - limit_s)
+        announce_deletion(path, int(np.sum(ages_s >= limit_s)), _rule("history_rows", limit_s))
 
-        path.unlink()
-        with suppress(OSError):
-            path.parent.rmdir()
-
-    def _expire_last_export(self, cutoff_s: float) -> None:
+    def _expire_last_export(self, now_s: float) -> None:
         path = self.cache.path(LAST_EXPORT)
         if not path.exists():
             return
 
-        try:
-            with path.open("rb") as file:  # the header is enough, and the inputs may be large
-                oldest_s = min(float(at_s) for _, at_s, *_ in orjson.loads(file.readline())["rows"])
-        except (ValueError, LookupError, TypeError):
-            oldest_s = path.stat().st_mtime
-        if oldest_s <= cutoff_s and self._has_retention():
+        at_s = sampled_times_s(path)
+        limit_s = self._exceeded_limit_s(path, "input_rows", now_s - min(at_s, default=path.stat().st_mtime))
+        if limit_s is not None:
             path.unlink()
+            announce_deletion(path, len(at_s), _rule("input_rows", limit_s))
 
-    def _expire_export(self, folder: Path, cutoff_s: float) -> None:
-        if self.oldest_query_s(folder) > cutoff_s:
+    def _expire_export(self, export: Export, now_s: float) -> None:
+        key: Key = "history_rows" if export.is_round else "input_rows"
+        if self._is_named(export.folder, self._present):
             return
 
-        if self._has_retention() or (folder / SETTINGS_FILE).exists():
-            self.delete_export(folder)
-        elif any(folder.glob("rows.*")):
-            log.warning(
-                "%s still has live queries. To let exports expire, write `history_days: 90` under `service.ledger`",
-                folder,
-            )
+        age_s = now_s - export.oldest_query_s(self.settings.limits.input_hours)
+        if written_ages_s(self.settings)[key] <= age_s < self._present.max_age_s[key] and export.count_queries():
+            remedy = "To let exports expire, write `history_days: 90` under `service.ledger`"
+            _warn_once(f"{export.folder} still has live queries. {remedy}")
+        elif (limit_s := self._exceeded_limit_s(export.folder, key, age_s)) is not None:
+            self._delete_export(export, _rule(key, limit_s))
 
-    def _has_retention(self) -> bool:
-        has_history = bool(self.limits.history_rows) or self.cache.path(HISTORY_FILE).exists()
-        return has_history or "history_days" in self.limits.model_fields_set
+    def _delete_export(self, export: Export, rule: str) -> None:
+        queries = export.count_queries()
+        data_files = {path for policy in (self._present, *self._in_git) for path in policy.data_files}
+
+        export.delete(self.cache.folder.parent, data_files)
+        announce_deletion(export.folder, queries, rule)
 
     def _expire_embeddings(self) -> None:
         """Delete the embeddings if they are those of a deleted export. Up to 0.9.0, their data was not recorded."""
@@ -199,44 +199,30 @@ class PrivateRows:
         """Delete what killed commands were writing."""
         shutil.rmtree(self.cache.path(_BACKUP_OF_0_9), ignore_errors=True)
         for folder in (EXPORTS, HISTORY_FOLDER):
-            for path in _files_like(_UNFINISHED_FILE, self.cache.path(folder)):
+            for path in unfinished_files(self.cache.path(folder)):
                 path.unlink()
         for path in self.cache.path(EMBEDDINGS).glob(".*.npz.*"):
             path.unlink()
 
-    def _unused_exports(self) -> Iterator[Path]:
-        for folder in _files_like(_EXPORT_NAME, self.cache.path(EXPORTS)):
-            if folder.is_dir() and not folder.is_symlink() and not self._is_named(folder):
-                yield folder
 
-    def _is_named(self, path: Path) -> bool:
-        """Return whether `data` names a path, something in it, or a folder of exports that holds it."""
-        path = path.resolve()
-        exports = self.cache.path(EXPORTS).resolve()
-        return any(
-            named.is_relative_to(path) or (path.is_relative_to(named) and named.is_relative_to(exports))
-            for named in map(Path.resolve, self.data_files)
-        )
-
-    def _named_images(self) -> set[Path]:
-        images: set[Path] = set()
-        for table in self.data_files:
-            with suppress(CoeError, OSError):  # not a table
-                images |= named_images(table, self.cache.folder.parent)
-        return images
+def expire_samples(folder: Path, now_s: float) -> None:
+    """Delete the expired samples that routers have left in a ledger's folder."""
+    announce_deletion(folder, delete_expired(folder, now_s), "they are older than `input_hours`")
 
 
-def _files_like(pattern: re.Pattern[str], folder: Path) -> list[Path]:
-    return sorted(path for path in folder.glob("*") if pattern.fullmatch(path.name))
+def announce_deletion(place: Path, queries: int, rule: str) -> None:
+    """Tell the user that live queries were deleted, if any were."""
+    if queries:
+        count = "1 live query" if queries == 1 else f"{queries:,} live queries"
+        log.warning("deleted %s from %s, because %s", count, place, rule)
 
 
-def _oldest_answered_s(path: Path) -> float:
-    """Return the time of the oldest live query in a file of answered rows, or the file's own if it is damaged."""
-    if not path.exists():
-        return math.inf
+def _rule(key: Key, limit_s: float) -> str:
+    if limit_s == OPTED_OUT_S:
+        return f"`service.ledger.{key}` is not set"
+    return f"the retention of {limit_s / DAY_S:g} days (`history_days`) has ended"
 
-    # NumPy and zipfile raise many kinds of errors for a damaged file.
-    with suppress(Exception), path.open("rb") as file, np.load(file) as stored:
-        at_s = stored["at_s"]
-        return float(at_s[np.isfinite(at_s)].min(initial=math.inf))
-    return path.stat().st_mtime
+
+@cache
+def _warn_once(text: str) -> None:
+    log.warning(text)  # a command opens its project several times

@@ -5,15 +5,9 @@ from __future__ import annotations
 import time
 from pathlib import Path
 
-from pydantic import ValidationError
-
-from coe.errors import CoeError
 from coe.project.cache import FOLDER, ProjectCache
-from coe.project.file import FILE, Data, read_project
 from coe.project.layout import DRAFT, EMBEDDINGS, EXPORTS
 from coe.project.lock import LockState, try_lock
-from coe.storage import files
-from coe.types import LedgerLimits
 
 _PATTERNS = (DRAFT, EXPORTS, EMBEDDINGS, "ledger/*.inputs-*")
 
@@ -22,44 +16,29 @@ def tidy_unless_busy(folder: Path) -> None:
     """Tidy a project without waiting. If a command holds its lock, that one has done it."""
     if _needs_tidying(folder):
         with try_lock(folder / FOLDER) as state:
-            if state is LockState.ACQUIRED:
-                tidy(folder)
+            if state in (LockState.ACQUIRED, LockState.UNAVAILABLE):
+                tidy(folder, is_read_only=state is LockState.UNAVAILABLE)
 
 
-def tidy(folder: Path) -> None:
-    """Tidy a project whose lock the caller holds, according to the `coe.yaml` that is on disk now."""
-    settings = _read_settings(folder) if _needs_tidying(folder) else None
-    if settings is None:
+def tidy(folder: Path, *, is_read_only: bool = False) -> None:
+    """Tidy a project whose lock the caller holds. In a read-only one, warn of the queries that have expired."""
+    if not _needs_tidying(folder):
         return
 
     # Only classifiers have these files, and a gateway may lack the libraries that read them.
     from coe.project.draft import settle_draft
     from coe.project.retention import PrivateRows
+    from coe.project.retention_policy import read_row_settings
 
-    data, limits = settings
+    settings = read_row_settings(folder)
+    if settings is None:
+        return
+
     cache = ProjectCache(folder)
-    settle_draft(cache, None if data is None else data.file)
-
-    names = () if data is None else (data.file, *data.trained_on)
-    PrivateRows(cache, limits, [folder / name for name in names]).expire(time.time())
+    if not is_read_only:
+        settle_draft(cache, None if settings.data is None else settings.data.file)
+    PrivateRows(cache, settings, is_read_only).expire(time.time())
 
 
 def _needs_tidying(folder: Path) -> bool:
     return any(any((folder / FOLDER).glob(pattern)) for pattern in _PATTERNS)
-
-
-def _read_settings(folder: Path) -> tuple[Data | None, LedgerLimits] | None:
-    """Return `data` and `service.ledger`. In an invalid file, both must be present, since a key may be misspelled."""
-    try:
-        file = read_project(folder)
-    except CoeError:
-        pass
-    else:
-        return file.data, file.service.ledger
-
-    try:
-        keys = files.yaml_mapping(folder / FILE)
-        data = {"file": keys["data"]} if isinstance(keys["data"], str) else keys["data"]
-        return Data.model_validate(data), LedgerLimits.model_validate(keys["service"]["ledger"])
-    except (CoeError, ValidationError, KeyError, TypeError):
-        return None

@@ -16,9 +16,9 @@ from coe.cascade.rounds import OWN_ROWS_S, AnsweredRows
 from coe.errors import InvalidInput
 from coe.ledger.input_sample import InputFormat, Reservoir, SampledInput
 from coe.project import answered_rows
-from coe.project.classifiers.live.sample_table import private_rows
 from coe.project.classifiers.stages.embeddings import delete_other_embeddings
 from coe.project.draft import DraftCache, settle_draft
+from coe.project.exports import create_export
 from coe.project.folder import locked
 from coe.project.layout import HISTORY_FILE, LAST_EXPORT
 from coe.project.lock import LockState, try_lock
@@ -60,7 +60,7 @@ def days_ago(days):
 
 
 def write_export(project, age_days):
-    return write_file(private_rows(project).create_export(days_ago(age_days), time.time()) / "rows.jsonl")
+    return write_file(create_export(project.cache, days_ago(age_days), time.time()) / "rows.jsonl")
 
 
 @pytest.fixture

@@ -4,6 +4,7 @@ from __future__ import annotations
 
 import math
 import uuid
+from collections import Counter
 from collections.abc import Mapping, Sequence
 from dataclasses import dataclass, field, replace
 from functools import cached_property
@@ -22,12 +23,12 @@ from coe.project.classifiers.live.incumbent import Incumbent
 from coe.project.classifiers.live.sample_table import private_rows
 from coe.project.classifiers.project import ClassifierProject
 from coe.project.classifiers.stages.round_files import row_keys, source_of
-from coe.project.folder import announce
+from coe.project.exports import Export, query_times_s
 from coe.project.layout import EXPORTS, HISTORY_FILE
+from coe.project.retention import announce_deletion
 from coe.project.rounds import Rounds, merge_rounds, read_rounds
 from coe.storage.permissions import private_folder
 from coe.types import MISSING_VOTE, Pool
-from coe.types.billing import DAY_S
 
 
 @dataclass
@@ -45,6 +46,7 @@ class AnswerHistory:
     history: History = field(init=False)
 
     def __post_init__(self) -> None:
+        self._deletion_rule = "they exceed `history_rows` or `history_days`"
         stored, self._own_data = self._read()
         self.history = History(self.rows_of([], {}, 1.0, "") if stored is None else stored)
         self._spend(Rounds())
@@ -78,9 +80,8 @@ class AnswerHistory:
 
     def add(self, *parts: AnsweredRows) -> None:
         """Add rows, and drop expired ones. The size is limited later, so that a sample displaces no training row."""
-        max_age_s = self.project.file.service.ledger.history_days * DAY_S
         new = self.history.rows.rows(slice(0)).followed_by(*parts)
-        self.history = self.history.add(new, self.now_s, len(self.history.rows) + len(new), max_age_s)
+        self.history = self.history.add(new, self.now_s, len(self.history.rows) + len(new), self._max_age_s)
 
     def latest(self, rows: AnsweredRows) -> AnsweredRows:
         """Return as many of the last rows as the history may have."""
@@ -148,7 +149,10 @@ class AnswerHistory:
         self.project.cache.make_folder()
         private_folder(self._path.parent)
 
-        write_answered_rows(self._path, self.latest(self.history.rows), form=self._form, own_data=self._own_data)
+        rows = self.latest(self.history.rows)
+        dropped = Counter(query_times_s(self._path).tolist()) - Counter(rows.at_s.tolist())
+        write_answered_rows(self._path, rows, form=self._form, own_data=self._own_data)
+        announce_deletion(self._path, dropped.total(), self._deletion_rule)
 
     def record_round(self, sample: Reservoir) -> None:
         """Record that a round spends a sample's queries, and its share of the error budget."""
@@ -159,6 +163,10 @@ class AnswerHistory:
     def _spend(self, spent: Rounds) -> None:
         rounds = merge_rounds(self.project.cache, spent)
         self.history = History(self.history.rows, rounds.tested_until_s, rounds.released_until_s, rounds.failed_rounds)
+
+    @cached_property
+    def _max_age_s(self) -> float:
+        return private_rows(self.project).history_max_age_s()
 
     @property
     def _path(self) -> Path:
@@ -186,7 +194,7 @@ class AnswerHistory:
         if str(state["form"]) == self._form:
             return rows, str(state["own_data"])
 
-        announce(self.project, f"The classes or the inputs have changed, so {len(rows):,} answered rows are deleted.")
+        self._deletion_rule = "the classes or the inputs have changed"
         return self.rows_of([], {}, 1.0, ""), ""
 
     def _import_data(self) -> None:
@@ -197,7 +205,7 @@ class AnswerHistory:
         path = self.project.data_files[0].resolve()
         at_s = OWN_ROWS_S
         if path.is_relative_to(self.project.cache.path(EXPORTS).resolve()):
-            at_s = private_rows(self.project).oldest_query_s(path.parent)
+            at_s = Export(path.parent).oldest_query_s(self.project.file.service.ledger.input_hours)
             self._spend(Rounds(tested_until_s=path.stat().st_mtime))
 
         answers = table.answers[:, 0]

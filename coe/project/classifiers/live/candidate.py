@@ -36,7 +36,7 @@ class CandidateProject:
 
     def commit(self, former: ProjectData) -> list[str]:
         """Write `data` to `coe.yaml`, and return the former data's new entries in `.coeignore`."""
-        path = self.results.folder / FILE
+        path = (self.results.folder / FILE).resolve()  # a symbolic link stays one
         settings = with_data(files.read_text(path), self.data)
         self.draft.path(RECORD_FILE).unlink(missing_ok=True)  # its plan names the draft's students
 

@@ -39,7 +39,7 @@ def _append_patterns(folder: Path, paths: Iterable[Path]) -> list[str]:
         names.append(Path(os.path.relpath(path, folder)).as_posix())
         names.append(Path(os.path.relpath(path.resolve(), folder.resolve())).as_posix())
 
-    ignore_path = folder / IGNORE
+    ignore_path = (folder / IGNORE).resolve()
     lines = files.read_text(ignore_path).splitlines() if ignore_path.exists() else []
 
     # Hidden files and those outside the folder are never uploaded.

@@ -25,17 +25,18 @@ from coe.project.classifiers.live.refutation import serves_cascade_without_alert
 from coe.project.classifiers.live.replayed_rows import without_replayed_rows
 from coe.project.classifiers.live.retraining import retrain
 from coe.project.classifiers.live.sample_shortfall import Shortfall, observed_shortfall
-from coe.project.classifiers.live.sample_table import create_export_folder, last_export, private_rows, write_sample
+from coe.project.classifiers.live.sample_table import create_export_folder, last_export, write_sample
 from coe.project.classifiers.service_record import SharedRecord, shared_record
 from coe.project.classifiers.stages.error_budget import LOOKS_FILE, SAMPLES_FILE, recorded_attempts
 from coe.project.classifiers.stages.inputs import data_settings
 from coe.project.classifiers.stages.reference_answers import REFERENCE_FILE
 from coe.project.draft import DraftCache
+from coe.project.exports import create_export
 from coe.project.file import FILE
 from coe.project.folder import ProjectFolder
 from coe.project.kind import Output
 from coe.project.layout import LAST_EXPORT
-from coe.project.on_cluster import LEDGER, collect, remote_ledger
+from coe.project.on_cluster import LEDGER, collect, delete_expired_inputs, remote_ledger
 from coe.project.rounds import merge_rounds, read_rounds
 from coe.project.running import running
 from coe.storage import files
@@ -234,6 +235,7 @@ def _sample_files(project: ProjectFolder, now_s: float) -> dict[str, bytes]:
             if address == os.environ.get("RAY_ADDRESS"):
                 raise
 
+    delete_expired_inputs(project)
     in_home = read_sample_files(Path(remote_ledger(project)).expanduser(), now_s)
     return in_home | read_sample_files(project.cache.path(LEDGER), now_s)
 
@@ -281,6 +283,6 @@ def _write_empty_export(incumbent: Incumbent) -> Path:
     input_format = InputFormat(pool.input_dtype, pool.input_shape, pool.is_pixels)
     sample = Reservoir(input_format, max_rows=0, start_s=now_s, expires_s=now_s, restarted_s=0.0, rows=[])
 
-    folder = private_rows(incumbent.project).create_export(now_s, now_s)
+    folder = create_export(incumbent.project.cache, now_s, now_s)
     path, _ = write_sample(folder, sample, None, incumbent.features)
     return path

@@ -24,13 +24,14 @@ from coe.project.classifiers.live.candidate import drafting
 from coe.project.classifiers.live.data_key import data_keys, describe_sample, replacement_notes
 from coe.project.classifiers.live.incumbent import Incumbent
 from coe.project.classifiers.live.round_sample import FreshSample, answer_sample, fresh_sample, refutes
-from coe.project.classifiers.live.sample_table import create_export_folder, private_rows, write_sample
+from coe.project.classifiers.live.sample_table import create_export_folder, write_sample
 from coe.project.classifiers.project import ClassifierProject
 from coe.project.classifiers.service_record import SharedRecord
 from coe.project.classifiers.stages.error_budget import recorded_attempts
 from coe.project.classifiers.stages.input_dtype import with_input_dtype
 from coe.project.classifiers.stages.inputs import data_settings, read_rows
 from coe.project.classifiers.stages.round_files import RoundSettings, row_keys
+from coe.project.exports import Export
 from coe.project.file import FILE
 from coe.project.folder import ProjectFolder, location
 from coe.project.history import pin_notice
@@ -162,7 +163,7 @@ class _Trial:
         data = self._write_sample(folder)
 
         with drafting(project, data, released_until_s=self.queries.rows[-1].at_s) as candidate, ExitStack() as undo:
-            undo.callback(private_rows(project).delete_export, folder)
+            undo.callback(Export(folder).delete, project.folder, project.data_files)
             self._write_round(folder, candidate.results)
             plan = self._test(candidate.results)
 

@@ -15,9 +15,11 @@ import orjson
 from coe.data import images
 from coe.ledger.input_sample import InputFormat, Reservoir, SampledInput, as_array
 from coe.ledger.sums_file import replace_file
+from coe.project.exports import create_export
 from coe.project.folder import ProjectFolder
 from coe.project.layout import LAST_EXPORT
 from coe.project.retention import PrivateRows
+from coe.project.retention_policy import RowSettings
 from coe.storage.permissions import private_folder
 
 
@@ -29,14 +31,13 @@ def last_export(project: ProjectFolder) -> Reservoir | None:
 
 def private_rows(project: ProjectFolder) -> PrivateRows:
     """Return the live queries in a project's `.coe`."""
-    return PrivateRows(project.cache, project.file.service.ledger, project.data_files)
+    return PrivateRows(project.cache, RowSettings(project.file.data, project.file.service.ledger))
 
 
 def create_export_folder(project: ProjectFolder, oldest_s: float, now_s: float) -> Path:
     """Create the folder for an export, after deleting the earlier ones that `data` does not name."""
-    store = private_rows(project)
-    store.delete_unused_exports()
-    return store.create_export(oldest_s, now_s)
+    private_rows(project).delete_unused_exports()
+    return create_export(project.cache, oldest_s, now_s)
 
 
 def write_sample(
