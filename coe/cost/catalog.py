@@ -86,7 +86,7 @@ class Catalog:
         such as Arm and burstable ones. Of `_SCREENED_CLOUDS`, only the types that ship with `coe` are candidates.
         Virtual GPUs never are, because they need another driver.
         """
-        if accelerators.is_slice(offer.accelerator):
+        if accelerators.is_slice(offer.accelerator) or instance_types.must_be_named(offer):
             return False
         return _cloud(offer) not in _SCREENED_CLOUDS or _hardware(offer) in _shipped_hardware()
 

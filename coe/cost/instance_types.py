@@ -13,16 +13,23 @@ SPOT_SUFFIX = "-spot"
 _RETIRED = ("aws/p3.*", "aws/p3dn.*", "azure/nc6s-v3")
 """Types that can no longer be launched. They keep their last price, because projects and ledgers name them."""
 
+_NOT_ON_DEMAND = ("gcp/a3-highgpu-[124]g",)
+"""Types that have an on-demand price, but exist only as Spot or Flex-start VMs (Google's guide to GPU machines)."""
+
+_ONLY_BY_NAME = ("aws/m5.*", "azure/nv*-a10-v5")
+"""Types for clusters that already have them. M6i is faster than M5 at its price, and NVads needs the GRID driver."""
+
 _WITH_VNNI = {
     "aws": ("c6i", "c7a", "c7i", "m6i", "m7i", "r7i", "g4dn", "g7", "g7e", "p4d", "p4de", "p5en", "p6"),
-    "gcp": ("a2", "a3", "c2", "c3", "g2", "n2"),
+    "gcp": ("a2", "a3", "c2", "c3", "g2", "g4", "n2"),
+    "azure": ("d*[0-9]s-v5", "*-h100-v5"),
 }
 """Families with Intel Cascade Lake, AMD Zen 4, or later CPUs."""
 
 _WITHOUT_VNNI = {
-    "aws": ("c6a", "g5", "g6", "g6e", "g6f", "p3", "p3dn", "p5"),
+    "aws": ("c6a", "g5", "g6", "g6e", "g6f", "m5", "p3", "p3dn", "p5"),
     "gcp": ("e2", "n1", "n2d", "t2d"),
-    "azure": ("nc4as", "nc6s", "nc24ads", "nc64as", "nd96amsr"),
+    "azure": ("d*as-v5", "f*s-v2", "nc6s-*", "*-t4-v3", "*-a10-v5", "*-a100-v4"),
 }
 """Families with older CPUs. E2 instances get whichever CPU is available."""
 
@@ -72,8 +79,21 @@ def as_spot(offer: Offer) -> Offer:
 
 def is_retired(offer: Offer) -> bool:
     """Return whether the cloud has stopped offering an instance type."""
-    name = full_type(offer)
-    return any(fnmatchcase(name, pattern) for pattern in _RETIRED)
+    return _is_among(full_type(offer), _RETIRED)
+
+
+def lacks_on_demand_nodes(offer: Offer) -> bool:
+    """Return whether an offer is on demand, although the cloud does not launch its type in that market."""
+    return offer.market == "on_demand" and _is_among(full_type(offer), _NOT_ON_DEMAND)
+
+
+def must_be_named(offer: Offer) -> bool:
+    """Return whether an instance type is planned only if the user asks for it."""
+    return lacks_on_demand_nodes(offer) or _is_among(full_type(offer), _ONLY_BY_NAME)
+
+
+def _is_among(name: str, patterns: tuple[str, ...]) -> bool:
+    return any(fnmatchcase(name, pattern) for pattern in patterns)
 
 
 def has_gpus(cloud: str, instance_type: str) -> bool:
@@ -90,9 +110,12 @@ def has_attached_gpus(offer: Offer) -> bool:
 
 def has_vnni(offer: Offer) -> bool | None:
     """Return whether an instance type's CPU has the VNNI instructions that make int8 fast; None if that is unknown."""
-    cloud, family, *_ = re.split(r"[/.-]", full_type(offer))
-    if family in _WITH_VNNI.get(cloud, ()):
+    cloud, _, name = full_type(offer).partition("/")
+
+    # Azure has the size inside the family's name.
+    family = name if cloud == "azure" else re.split(r"[.-]", name)[0]
+    if _is_among(family, _WITH_VNNI.get(cloud, ())):
         return True
-    if family in _WITHOUT_VNNI.get(cloud, ()):
+    if _is_among(family, _WITHOUT_VNNI.get(cloud, ())):
         return False
     return None

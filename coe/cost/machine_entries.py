@@ -62,7 +62,7 @@ def entry_offers(name: str, given: Mapping[str, Any], where: str, day: str | Non
         return own_machines.described_offers(name, {**given, **own_price}, where)
 
     known = catalog.in_any_region(name) or _unlisted_spot_offers(name, given, where, catalog)
-    if not known:
+    if not known or _is_complete(given, known[0]):
         if not is_described:
             raise InvalidInput(_unknown(name, where, catalog))
         return _described_cloud_offers(name, {**given, **own_price}, where, catalog)
@@ -79,6 +79,13 @@ def entry_offers(name: str, given: Mapping[str, Any], where: str, day: str | Non
     if offer is None:
         raise InvalidInput(problems)
     return [offer]
+
+
+def _is_complete(given: Mapping[str, Any], listed: Offer) -> bool:
+    """Return whether an entry needs nothing from the price list. It then keeps its meaning if its type is added."""
+    has_count = "accelerators_per_node" in given or listed.accelerators_per_node == 1
+    has_gpus = "accelerators" in given or ("accelerator" in given and has_count)
+    return all(key in given for key in own_machines.REQUIRED_KEYS) and (has_gpus or not listed.accelerators_per_node)
 
 
 def region_of(name: str, given: Mapping[str, Any], where: str, example: Offer, catalog: Catalog) -> Any:

@@ -92,14 +92,15 @@ def _cheapest_cpu_type(listed: Sequence[Offer], excluded: Collection[str], catal
 def _with_router(found: Sequence[Offer], routers: int, catalog: Catalog) -> tuple[Offer, ...]:
     """Add the provider's cheapest CPU-only type for the routers, unless a suitable listed type is as cheap.
 
-    A type from another region is never added, because a cluster cannot span two regions.
+    A type from another region is never added, because a cluster cannot span two regions. Azure's prices name no
+    region, so its type is added in any region that has no other.
     """
     suited = [o for o in found if not o.accelerators_per_node and _can_run_routers(o, routers)]
     small = _cheapest_cpu_type(found, {o.node_type for o in found} - {o.node_type for o in suited}, catalog)
     if any(o.usd_per_hour <= small.usd_per_hour or o.node_type == small.node_type for o in suited):
         return tuple(found)
     regions = [o.region for o in found if o.provider == small.provider]
-    if regions and small.region not in regions:
+    if regions and small.region not in regions and (small.region or suited):
         if not suited:
             rule = f"the router needs an on-demand, CPU-only instance type in {regions[0]}"
             remedy = f"add one: {regional_price_remedy(small, regions[0])}"

@@ -18,11 +18,12 @@ def types_of(entries, **options):
     return {offer.node_type: offer for offer in coe.machines(entries, **options).offers if not offer.for_routers}
 
 
-def test_a_cloud_is_all_its_types_except_the_retired_ones_and_virtual_gpus():
+def test_a_cloud_is_all_its_types_except_the_old_ones_and_virtual_gpus():
     listed = {o.node_type for o in machines.price_list().offers if (o.provider, o.market) == ("aws", "on_demand")}
     retired = {"p3.2xlarge", "p3.8xlarge", "p3.16xlarge", "p3dn.24xlarge"}
+    old = retired | {name for name in listed if name.startswith("m5.")}
 
-    assert listed - types_of(["aws"]).keys() == retired | {"g6f.large", "g6f.xlarge", "g6f.2xlarge", "g6f.4xlarge"}
+    assert listed - types_of(["aws"]).keys() == old | {"g6f.large", "g6f.xlarge", "g6f.2xlarge", "g6f.4xlarge"}
     assert "p3.2xlarge" in types_of(["aws", "aws/p3.2xlarge"])
 
 
