@@ -16,12 +16,21 @@ def mig_profile(accelerator: str) -> str | None:
     return None if match is None else match[0].lower()
 
 
+def whole_gpu(accelerator: str) -> accelerators.Accelerator | None:
+    """Return the GPU that a MIG instance is a part of; None for other accelerators and for unknown GPUs."""
+    match = _PROFILE.search(accelerator)
+    if match is None:
+        return None
+
+    name = re.sub("MIG", "", accelerator[: match.start()], flags=re.IGNORECASE)
+    return accelerators.find(name.strip("-_ "))
+
+
 def gpu_fraction(accelerator: str) -> float:
     """Return the fraction of a GPU's compute slices that an accelerator has; 1 for a whole GPU."""
     match = _PROFILE.search(accelerator)
     if match is None:
         return 1.0
 
-    name = re.sub(r"MIG", "", accelerator[: match.start()], flags=re.IGNORECASE).strip("-_ ")
-    whole = accelerators.find(name)
+    whole = whole_gpu(accelerator)
     return int(match["compute"] or match["slices"]) / (whole.mig_slices if whole else USUAL_MIG_SLICES)

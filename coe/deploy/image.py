@@ -16,9 +16,10 @@ from typing import Any
 from packaging.requirements import InvalidRequirement, Requirement
 from packaging.specifiers import SpecifierSet
 from packaging.utils import canonicalize_name
-from packaging.version import Version
 
 from coe.cluster.labels import SERVERS_FOLDER
+from coe.cost.gpu_builds import choose_build, common_build
+from coe.cost.gpu_table import Accelerator
 from coe.deploy.contents import LOCK, REQUIREMENTS
 from coe.deploy.hub_weights import HUB_MODELS, REQUIRE_ENV
 from coe.deploy.node_groups import FOLDER, ClusterSetup, cluster_name
@@ -51,11 +52,7 @@ INSTALL_PROGRAM = f"pip install --no-index --no-deps {FOLDER}/{WHEEL}"
 DOWNLOAD_WEIGHTS = f"python -m coe.deploy.hub_weights {FOLDER}/{HUB_MODELS} {FOLDER}/{PROJECT}"
 INSTALL_COMPILER = "command -v g++ || (sudo apt-get update && sudo apt-get install -y --no-install-recommends g++)"
 """`torch.compile` needs a compiler, and some models call it themselves. Only Ray's CUDA images include one."""
-CUDA_13_FROM = Version("2.11")
-"""The release from which torch's default build is for CUDA 13."""
-CUDA_12_BEFORE = Version("2.15")
-"""The first release without a build for CUDA 12.6 (https://github.com/pytorch/pytorch/issues/190385)."""
-TORCH_CUDA_12 = "https://download.pytorch.org/whl/cu126"
+TORCH_INDEX = "https://download.pytorch.org/whl"
 _LOCKED = re.compile(r"^([\w.-]+)(?:\[[^]]*\])?==([^\s;\\]+)", re.MULTILINE)
 
 
@@ -105,8 +102,7 @@ class Needs:
     onnx_on_gpu: bool = False
     exports: bool = False
     """True where a torch module is exported to ONNX when it loads."""
-    least_capability: float | None = None
-    """Of the NVIDIA GPUs."""
+    gpus: tuple[Accelerator, ...] = ()
     ray_llm: bool = False
     has_servers: bool = False
     """True where commands start language-model servers."""
@@ -120,8 +116,8 @@ def _for_plan(pins: Iterable[str], needs: Needs) -> Iterator[str]:
             name == "onnxruntime" and needs.onnx_on_gpu
         ):  # the two builds overwrite each other, and this one runs on CPUs too
             yield f"onnxruntime-gpu[cuda,cudnn]=={version}"
-        elif name == "torch" and _is_before_turing(needs) and Version(version) >= CUDA_13_FROM:
-            yield from _torch_for_cuda_12(version)
+        elif name == "torch" and needs.gpus:
+            yield from _torch_for(needs.gpus, version)
         elif needs.ray_llm and name.startswith("ray["):
             yield f"ray[llm,serve]=={version}"
         elif needs.ray_llm:  # vLLM runs in Ray's processes, and pins numba, numpy and others itself
@@ -130,18 +126,19 @@ def _for_plan(pins: Iterable[str], needs: Needs) -> Iterator[str]:
             yield pin
 
 
-def _torch_for_cuda_12(version: str) -> tuple[str, str]:
-    """Return the lines that install this release of torch for an old GPU, or raise `InvalidInput` if none can."""
-    if Version(version).release >= CUDA_12_BEFORE.release:
-        rule = f"must be older than {CUDA_12_BEFORE} for this plan, because later releases have no build for a V100"
-        remedy = f"pip install 'torch<{CUDA_12_BEFORE}', or remove GPUs older than a T4 from `machines`"
-        raise InvalidInput(Problem("torch", rule, version, remedy))
-    return f"--extra-index-url {TORCH_CUDA_12}", f"torch=={version}+cu126"
+def _torch_for(gpus: Collection[Accelerator], version: str) -> list[str]:
+    """Return the lines that install a release of torch, or raise `InvalidInput` if it has dropped one of the GPUs."""
+    build = choose_build("torch", version, gpus)
+    for gpu in gpus:
+        is_dropped = gpu.capability is not None and gpu.capability < min(build.kernels)
+        if is_dropped and (older := common_build("torch", [gpu])):
+            rule = f"must be older for this plan, because this release has no build for a {gpu.family or gpu.name}"
+            remedy = f"pip install 'torch{older.releases}', or remove the {gpu.name} from `machines`"
+            raise InvalidInput(Problem("torch", rule, version, remedy))
 
-
-def _is_before_turing(needs: Needs) -> bool:
-    """True where a GPU is too old for CUDA 13, as a V100 is."""
-    return needs.least_capability is not None and needs.least_capability < 7.5
+    if not build.tag:
+        return [f"torch=={version}"]
+    return [f"--extra-index-url {TORCH_INDEX}/{build.tag}", f"torch=={version}+{build.tag}"]
 
 
 def _bounds() -> dict[str, SpecifierSet]:

@@ -129,6 +129,12 @@ def offer_warnings(file: ProjectFile, available: Sequence[Offer], planned: Seque
                 f"{machines.name_of(offer)} is retired, so new nodes cannot be launched. To choose among current "
                 f"types, write `machines: {(offer.provider or '').lower()}`.",
             )
+        for offer in filter(instance_types.lacks_on_demand_nodes, planned):
+            yield Note(
+                "spot_only_instance_type",
+                f"{machines.name_of(offer)} exists only as a Spot or Flex-start VM, so it cannot be launched on "
+                f"demand. Choose another type, or {machines.spot_remedy(offer, catalog)} and set `promise.spot`.",
+            )
 
     if allows_spot(file) and planned and all(offer.market != "spot" for offer in available):
         remedy = "remove it"

@@ -4,6 +4,7 @@ from __future__ import annotations
 
 import json
 import os
+import re
 import subprocess
 import sys
 from importlib import metadata
@@ -99,6 +100,44 @@ def test_gpu_nodes_get_the_builds_for_their_gpus_whichever_is_installed_here(mon
     assert "torch==2.15.0" in lines("g4dn.xlarge")
     with pytest.raises(InvalidInput, match=r"no build for a V100, got 2\.15\.0; pip install 'torch<2\.15'"):
         lines("p3.2xlarge")
+
+
+def files_for(graph_gpu: str, module_gpu: str, monkeypatch: pytest.MonkeyPatch, **versions: str) -> Any:
+    """Return the files of a plan that has an ONNX graph on the first GPU, and torch modules on both."""
+    installed = {"torch": "2.13.0", "onnxruntime": "1.32.0"} | versions
+    monkeypatch.setattr(metadata, "version", lambda name: installed.get(name, "2.60.0"))
+
+    offers = [
+        snapshot(node_type).model_copy(update={"accelerator": gpu, "accelerator_memory_gib": 0.0})
+        for node_type, gpu in (("g4dn.xlarge", graph_gpu), ("g6.xlarge", module_gpu))
+    ]
+    return cluster_files(with_networks(small_plan(snapshot("m7i.xlarge"), *offers)), SERVE, SETUP)
+
+
+@pytest.mark.parametrize(
+    ("gpus", "warning", "remedied"),
+    [
+        (("B200", "L4"), "onnxruntime 1.32.0 for CUDA 13 cannot run on the B200.*<1.27'", {"onnxruntime": "1.26.0"}),
+        (("V100-16GB", "L4"), "onnxruntime .* on the V100-16GB.*<1.27'", {"onnxruntime": "1.26.0"}),
+        (("V100-16GB", "RTX-5090"), "CUDA 12.6 cannot run on the RTX-5090.*>=2.8,<2.11'", {"torch": "2.10.0"}),
+        (("B200-MIG-1g.23gb", "L4"), "cannot run on the B200", {}),
+        (("T4", "MI300X"), "cannot run on the MI300X.*ROCm", {}),
+        (("T4", "GH200-96GB"), "arm64 host", {}),
+    ],
+)
+def test_a_build_that_cannot_run_gets_a_warning_with_a_remedy(gpus, warning, remedied, monkeypatch) -> None:
+    assert re.search(warning, "\n".join(files_for(*gpus, monkeypatch).notes))
+
+    for package in remedied:
+        assert package not in "\n".join(files_for(*gpus, monkeypatch, **remedied).notes)
+
+
+def test_a_package_is_judged_only_on_the_gpus_of_its_models(monkeypatch) -> None:
+    assert "cannot run" not in "\n".join(files_for("T4", "B300", monkeypatch).notes)
+
+
+def test_an_unlisted_nvidia_gpu_gets_a_rayservice(monkeypatch) -> None:
+    assert "nvidia.com/gpu" in files_for("RTX-4000-Ada", "L20", monkeypatch).texts["rayservice.yaml"]
 
 
 @pytest.mark.slow

@@ -113,6 +113,14 @@ def test_a_retired_type_is_planned_if_named_and_gets_a_warning(open_with):
     assert "aws/p3.2xlarge is retired" in str(open_with(machines=["aws/p3.2xlarge"], timings=timings).check())
 
 
+def test_a_type_that_is_not_launched_on_demand_gets_a_warning(open_with):
+    timings = {model: {"H100-80GB": {1: "1 ms", 16: "2 ms"}} for model in ("small", "large")}
+
+    notes = open_with(machines=["gcp/a3-highgpu-1g"], timings=timings).check().notes
+
+    assert "add `gcp/a3-highgpu-1g-spot`" in next(str(n) for n in notes if n.code == "spot_only_instance_type")
+
+
 @pytest.mark.parametrize("cloud", ["aws", "gcp"])
 def test_cluster_files_have_only_the_chosen_types(open_with, tmp_path, cloud):
     project = open_with(machines=cloud)

@@ -12,6 +12,7 @@ import yaml
 
 import coe
 from coe.cost import accelerators
+from coe.deploy.gpu_packages import IMAGE_HOST, build_warnings, packages_on_gpus, planned_gpus
 from coe.deploy.hub_token import token_steps
 from coe.deploy.hub_weights import HUB_MODELS, REQUIRE_ENV, hub_members
 from coe.deploy.image import (
@@ -68,7 +69,6 @@ from coe.deploy.package import IN_IMAGE
 from coe.deploy.wheel import WHEEL
 from coe.errors import InvalidInput, Problem
 from coe.members.devices.assignment import LEAST_DRIVER
-from coe.members.hub.source import in_onnxruntime
 from coe.router.scaling import ceiling_usd_per_hour
 from coe.storage.files import PortableDumper
 from coe.types import Plan, Scaling
@@ -156,6 +156,7 @@ def cluster_files(
         texts[REPORT_SETTINGS] = first_line(plan, "settings for coe report in this folder") + setup.report_settings
     if setup.image is None:
         packages, servers, recipe = _image(plan, serve, setup, project)
+        notes += [f"requirements.txt and Dockerfile: {text}" for _, text in build_warnings(plan, project, setup.trial)]
         if servers:
             texts[SERVERS] = (
                 first_line(plan, "packages of the LLM servers, installed in a separate environment") + servers
@@ -286,32 +287,18 @@ def _packages_bring_cuda(plan: AnyPlan) -> bool:
 def _needs(plan: AnyPlan, serve: dict[str, Any], project: Path | None) -> Needs:
     if not isinstance(plan, Plan):
         return Needs(has_servers=True, ray_llm=any("llm_configs" in a["args"] for a in serve.get("applications", ())))
-    placed = [
-        (plan.pool.member(name), plan.device(p).accelerators_per_node) for p in plan.placements for name in p.members
-    ]
-    graphs = ("onnxruntime", "tensorrt")
+    placed = [plan.pool.member(name) for placement in plan.placements for name in placement.members]
     return Needs(
-        onnx_on_gpu=any(
-            m.traits.loads_onnx_graph
-            or m.engine in graphs
-            or (m.traits.loads_hub_model and in_onnxruntime(m, project or Path(plan.python_path or ".")))
-            for m, gpus in placed
-            if gpus
-        ),
-        exports=any(m.traits.loads_torch_module and m.engine in graphs for m, _ in placed),
+        onnx_on_gpu="onnxruntime" in packages_on_gpus(plan, project),
+        exports=any(m.traits.loads_torch_module and m.engine in ("onnxruntime", "tensorrt") for m in placed),
         has_servers=_has_servers(plan),
-        least_capability=min(_capabilities(plan), default=None),
+        gpus=tuple(planned_gpus(plan)),
     )
 
 
 def _capabilities(plan: AnyPlan) -> list[float]:
     """The compute capabilities of the plan's NVIDIA GPUs."""
-    kinds = (
-        accelerators.find(o.accelerator, o.accelerator_memory_gib or None)
-        for o in (*plan.offers, *(plan.standby_offers if isinstance(plan, Plan) else ()))
-        if o.accelerators_per_node
-    )
-    return [kind.capability for kind in kinds if kind is not None and kind.capability is not None]
+    return [gpu.capability for gpu in planned_gpus(plan) if gpu.capability is not None]
 
 
 def _base(plan: AnyPlan, setup: ClusterSetup) -> str:
@@ -322,7 +309,7 @@ def _build_command(plan: AnyPlan, setup: ClusterSetup) -> str:
     """Return the command that builds and pushes the image. By default, an ARM laptop would build for ARM."""
     image = own_image(plan, setup).partition("@")[0]  # a digest cannot be assigned
     weights = f" --build-arg {REQUIRE_ENV}=1" if _downloads_weights(plan, setup) else ""
-    return f"docker build --platform linux/amd64{weights} -t {image} . && docker push {image}"
+    return f"docker build --platform linux/{IMAGE_HOST}{weights} -t {image} . && docker push {image}"
 
 
 def _image_use(plan: AnyPlan, setup: ClusterSetup) -> Iterator[str]:

@@ -5,6 +5,7 @@ from __future__ import annotations
 from collections.abc import Iterator, Mapping
 from contextlib import suppress
 from dataclasses import replace
+from pathlib import Path
 
 import numpy as np
 
@@ -12,6 +13,7 @@ from coe.cascade.evaluate import route
 from coe.cost.capacity import REPLICA_CALL_S
 from coe.cost.estimate import CoreTimes, extended_to, gpu_of
 from coe.cost.gpu_rates import RATES
+from coe.deploy.gpu_packages import build_warnings
 from coe.errors import Command, Infeasible, InvalidInput
 from coe.members.base import BatchReply
 from coe.members.devices.fitness import GpuFitness
@@ -55,6 +57,15 @@ def fitness_notes(plan: Plan, model: str, fitness: GpuFitness, profiles: Profile
             f"{model} may be slower on a GPU than estimated: {fitness.reason}, so replicas copy it in every call. To "
             f"avoid that, {fitness.remedy}. (Ignore this if your code chooses the GPU when it is imported.)",
         )
+
+
+def build_notes(plan: Plan, folder: Path, profiles: Profiles) -> Iterator[Note]:
+    """Yield a warning for each GPU that the published builds cannot use, unless its models were measured on it."""
+    placed = [(name, plan.device(placement).accelerator) for placement in plan.placements for name in placement.members]
+    for gpu, warning in build_warnings(plan, folder):
+        on_gpu = [profiles.find(name, gpu) for name, accelerator in placed if accelerator == gpu]
+        if not on_gpu or any(profile is None or profile.origin != "measured" for profile in on_gpu):
+            yield Note("gpu_build_missing", f"Replicas will fail unless the nodes have your own build: {warning}")
 
 
 def changed_decisions(plan: Plan, certified: PredictionTable, reruns: Mapping[str, BatchReply], gpu: str) -> Note:

@@ -12,7 +12,13 @@ from coe.cost.machines import gpus_here, is_here
 from coe.errors import Command
 from coe.members.devices import local_hardware
 from coe.profiling.timing_sample import SAMPLE_ROWS
-from coe.project.classifiers.check.gpu_notes import changed_decisions, fitness_notes, float16_saving, unmeasured_gpus
+from coe.project.classifiers.check.gpu_notes import (
+    build_notes,
+    changed_decisions,
+    fitness_notes,
+    float16_saving,
+    unmeasured_gpus,
+)
 from coe.project.classifiers.stages.deployments import measurement_file
 from coe.project.classifiers.stages.pipeline import Stages
 from coe.project.classifiers.stages.pricing import PROFILES_FILE
@@ -56,6 +62,7 @@ def timing_notes(project: ProjectFolder, stages: Stages, plan: Plan, request: Pl
             yield from fitness_notes(plan, model, fitness[model], request.profiles)
         yield from nodes.variant_notes(used_models)
         yield from unmeasured_gpus(plan, nodes.cpu_times)
+        yield from build_notes(plan, project.folder, request.profiles)
         yield from _changed_decision_notes(stages, plan)
 
         yield from _float16_notes(project, plan, nodes.cpu_times, request)
