@@ -9,7 +9,7 @@ from __future__ import annotations
 
 import math
 import time
-from collections.abc import Iterator
+from collections.abc import Iterator, Sequence
 from contextlib import suppress
 from pathlib import Path
 from typing import Annotated
@@ -26,8 +26,9 @@ from coe.types import FrozenModel
 RELEASES = "releases"
 """The folder in `.coe` with the histories."""
 MAX_RELEASES = 5
-"""The length of a history, including the current release."""
+"""The length of a history, including the current release. A merge may exceed it until the next deployment."""
 MAX_UNDONE = 50
+HISTORY_VERSION = 2
 
 RECORD = ".deployment.json"
 SOURCES = ".sources.json"
@@ -57,6 +58,8 @@ class Release(FrozenModel):
         executables: The files that may be executed.
         models: A digest of its models alone. It is empty up to release 0.9.0, whose `content` had all uploads.
         inputs: A digest of what its plan was made from, if that is known.
+        application: The Ray Serve application that ran it. It is empty up to release 0.10.0.
+        cluster: The address of that application's cluster, likewise.
     """
 
     number: int
@@ -67,6 +70,8 @@ class Release(FrozenModel):
     executables: tuple[str, ...] = ()
     models: str = ""
     inputs: str = ""
+    application: str = ""
+    cluster: str = ""
 
     def __str__(self) -> str:
         return f"release {self.number} of {formatting.moment(self.deployed_s)} ({self.summary})"
@@ -95,6 +100,7 @@ class History(FrozenModel):
             its success.
         pinned_s: The time of a rollback, after which `coe up` deploys only one release; None if there is no pin.
         pinned_release_s: The `deployed_s` of that release. None stands for the last one.
+        pin_changed_s: The time at which the pin was last set or ended. It is None up to release 0.10.0.
         obeys_pin: Whether this folder's `coe up` obeys the pin. Another clone's pin needs `service.shared_pin`.
         undone: The releases that rollbacks have removed, without their files.
         submission: The latest deployment, while its outcome is unknown.
@@ -107,6 +113,7 @@ class History(FrozenModel):
     served: str = ""
     pinned_s: float | None = None
     pinned_release_s: float | None = None
+    pin_changed_s: float | None = None
     obeys_pin: bool = True
     undone: tuple[Release, ...] = ()
     submission: Submission | None = None
@@ -114,10 +121,12 @@ class History(FrozenModel):
 
     @property
     def pinned(self) -> Release | None:
-        """The release that a rollback has pinned."""
+        """The release that a rollback has pinned, or the one before it if another clone has undone that."""
         if self.pinned_s is None or not self.releases:
             return None
-        return next((r for r in self.releases if r.deployed_s == self.pinned_release_s), self.releases[-1])
+
+        until_s = math.inf if self.pinned_release_s is None else self.pinned_release_s
+        return next((r for r in reversed(self.releases) if r.deployed_s <= until_s), self.releases[0])
 
     @property
     def is_pinned_here(self) -> bool:
@@ -136,7 +145,9 @@ class History(FrozenModel):
 
     def changed(self, **fields: object) -> History:
         """Return a copy with other values, which counts as newer than this one."""
-        return self.model_copy(update={**fields, "changed_s": max(time.time(), self._last_change_s + 0.001)})
+        changed_s = max(time.time(), self._last_change_s + 0.001)
+        pin_changed_s = changed_s if "pinned_s" in fields else self._last_pin_change_s
+        return self.model_copy(update={**fields, "changed_s": changed_s, "pin_changed_s": pin_changed_s})
 
     def with_release(self, release: Release | None, served: str) -> History:
         """Return the history after a successful deployment.
@@ -157,20 +168,21 @@ class History(FrozenModel):
             identity = {"number": self.last_number + 1, "deployed_s": max(release.deployed_s, after_s)}
 
         releases = [*earlier, release.model_copy(update=identity)]
-        return self._with_releases(releases).changed(served=served, submission=None)
+        return self.changed(served=served, submission=None)._with_releases(releases)
 
     def rolled_back_to(self, release: Release) -> History:
         """Return the history with a pin on one of its releases. The later ones are undone."""
         end = self.releases.index(release) + 1
         undone = [later.model_copy(update={"files": {}, "executables": ()}) for later in self.releases[end:]]
 
+        # Deploying the pinned release again must not outdate another clone's `--resume`.
+        pin = {} if release == self.pinned else {"pinned_s": time.time(), "pinned_release_s": release.deployed_s}
         return self.changed(
             releases=self.releases[:end],
             undone=(*self.undone, *undone)[-MAX_UNDONE:],
             served="" if undone else self.served,
-            pinned_s=self.pinned_s if release == self.pinned else time.time(),
-            pinned_release_s=release.deployed_s,
             obeys_pin=True,
+            **pin,
         )
 
     def without_pin(self) -> History:
@@ -194,30 +206,26 @@ class History(FrozenModel):
         return any(release.deployed_s in times_s for release in (*other.releases, *other.undone))
 
     def merged(self, other: History) -> History:
-        """Combine two copies. The newer one decides, and gains the releases from before its own.
+        """Combine two copies, in either order: all releases that neither has undone, and the latest pin."""
+        older, newer = sorted((self, other), key=lambda history: (history._last_change_s, history.model_dump_json()))
+        undone = (*older.undone, *newer.undone)
+        undone_s = {release.deployed_s for release in undone}
 
-        Each copy has releases of its own if a fresh clone was the first to deploy to a new cluster.
-        """
-        older, newer = sorted((self, other), key=lambda history: (history._last_change_s, history.last_number))
-        undone = {release.deployed_s: release for release in (*older.undone, *newer.undone)}
+        union = _numbered_union((*older.releases, *newer.releases, *undone))
+        releases = tuple(release for release in union if release.deployed_s not in undone_s)
+        has_same_end = [r.deployed_s for r in releases[-1:]] == [r.deployed_s for r in newer.releases[-1:]]
+        pin = max(newer, older, key=lambda history: history._last_pin_change_s)
 
-        first_s = newer.releases[0].deployed_s if newer.releases else math.inf
-        earlier = [r for r in older.releases if r.deployed_s < first_s and r.deployed_s not in undone]
-        if earlier and newer.releases and earlier[-1].content == newer.releases[0].content:
-            earlier.pop()
-
-        shift = (
-            older.last_number if earlier and newer.releases and earlier[-1].number >= newer.releases[0].number else 0
-        )
-        later = [release.model_copy(update={"number": release.number + shift}) for release in newer.releases]
-
-        fields: dict[str, object] = {
-            "undone": tuple(undone[time_s] for time_s in sorted(undone))[-MAX_UNDONE:],
-            "last_number": max(older.last_number, newer.last_number + shift),
+        fields = {
+            "releases": releases,
+            "undone": tuple(release for release in union if release.deployed_s in undone_s)[-MAX_UNDONE:],
+            "last_number": max([older.last_number, newer.last_number, *(release.number for release in union)]),
+            "served": newer.served if has_same_end else "",
+            "pinned_s": pin.pinned_s,
+            "pinned_release_s": pin._pin_target_s,
+            "pin_changed_s": pin._last_pin_change_s,
         }
-        if not newer.releases:
-            fields |= {"pinned_s": older.pinned_s, "pinned_release_s": older.pinned_release_s}
-        return newer.model_copy(update=fields)._with_releases([*earlier, *later])
+        return newer.model_copy(update=fields)
 
     def _with_releases(self, releases: list[Release]) -> History:
         """Keep the latest of some releases, and the pinned one."""
@@ -225,12 +233,28 @@ class History(FrozenModel):
         kept = tuple(r for r in releases if r in releases[-MAX_RELEASES:] or r.deployed_s == pinned_s)
 
         last_number = max([self.last_number, *(release.number for release in kept)])
-        return self.model_copy(update={"releases": kept, "last_number": last_number, "pinned_release_s": pinned_s})
+        return self.model_copy(
+            update={"releases": kept, "last_number": last_number, "pinned_release_s": self._pin_target_s}
+        )
 
     @property
     def _last_change_s(self) -> float:
         """`changed_s`, which histories of release 0.9.0 lack."""
         return max(self.changed_s, self.pinned_s or 0.0, *(release.deployed_s for release in self.releases))
+
+    @property
+    def _pin_target_s(self) -> float | None:
+        """`pinned_release_s`, which histories of release 0.9.0 lack."""
+        if self.pinned_release_s is None and self.pinned is not None:
+            return self.pinned.deployed_s
+        return self.pinned_release_s
+
+    @property
+    def _last_pin_change_s(self) -> float:
+        """`pin_changed_s`. A history that lacks it may have ended a pin in its last change."""
+        if self.pin_changed_s is not None:
+            return self.pin_changed_s
+        return self.pinned_s or (self._last_change_s if self.releases else 0.0)
 
     def up_command(self, *options: str) -> Command:
         """Return `coe up` with some options, for the service that this history describes."""
@@ -254,6 +278,18 @@ class History(FrozenModel):
         )
 
 
+def _numbered_union(releases: Sequence[Release]) -> list[Release]:
+    """Return the last copy of each release, oldest first. Numbers rise if diverged clones have used one twice."""
+    by_time = {release.deployed_s: release for release in releases}
+
+    union = []
+    number = 0
+    for time_s in sorted(by_time):
+        number = max(number + 1, *(release.number for release in releases if release.deployed_s == time_s))
+        union.append(by_time[time_s].model_copy(update={"number": number}))
+    return union
+
+
 def read_history(cache: ProjectCache, *, is_local: bool) -> History:
     """Return a history, which is empty before the first deployment.
 
@@ -265,7 +301,7 @@ def read_history(cache: ProjectCache, *, is_local: bool) -> History:
         return History(is_local=is_local)
 
     try:
-        return History.model_validate(read_fields(path))
+        return History.model_validate(read_fields(path, HISTORY_VERSION))
     except (OSError, ValueError):
         rule = "cannot be read; it lists the releases, and whether a rollback has pinned one"
         raise InvalidInput(Problem(str(path), rule, remedy="restore it, or delete it to forget them")) from None
@@ -275,7 +311,7 @@ def write_history(cache: ProjectCache, history: History) -> None:
     """Replace a history."""
     cache.make_folder()
     private_folder(cache.path(RELEASES))
-    write_fields(_history_path(cache, is_local=history.is_local), history.model_dump())
+    write_fields(_history_path(cache, is_local=history.is_local), history.model_dump(), HISTORY_VERSION)
 
 
 def pinned_histories(cache: ProjectCache) -> Iterator[History]:

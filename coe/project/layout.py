@@ -125,6 +125,7 @@ ENTRIES = (
         "record",
         "The kept [releases](updates.md#roll-back-a-release)",
         "A pin ends, and a rollback may fail",
+        version=2,
     ),
     StoreEntry((LAST_PIN,), "record", "The time of the last pin", "Deleting `releases/` does not end the pin"),
     StoreEntry(

@@ -14,13 +14,13 @@ VERSION = 1
 """Up to release 0.8.0, these files had no version. They are read as version 1."""
 
 
-def write_fields(path: Path, fields: Mapping[str, Any]) -> None:
+def write_fields(path: Path, fields: Mapping[str, Any], version: int = VERSION) -> None:
     """Write a mapping with the version."""
-    write_text(path, json.dumps({"version": VERSION, **fields}) + "\n")
+    write_text(path, json.dumps({"version": version, **fields}) + "\n")
 
 
-def read_fields(path: Path) -> dict[str, Any]:
-    """Read the mapping of `write_fields`.
+def read_fields(path: Path, newest: int = VERSION) -> dict[str, Any]:
+    """Read the mapping of `write_fields`, whose version may be up to `newest`.
 
     Raises:
         NewerVersion: A newer release wrote the file.
@@ -31,7 +31,7 @@ def read_fields(path: Path) -> dict[str, Any]:
     if not isinstance(fields, dict):
         raise ValueError(f"{path} must hold a JSON object")
 
-    check_version(str(path), fields.pop("version", VERSION), VERSION)
+    check_version(str(path), fields.pop("version", VERSION), newest)
     return fields
 
 

@@ -1,5 +1,10 @@
 """The rules of a history of releases, and of merging its copies."""
 
+import itertools
+import time
+from functools import reduce
+from unittest import mock
+
 import pytest
 from hypothesis import given
 from hypothesis import strategies as st
@@ -35,9 +40,66 @@ def test_no_stale_copy_changes_the_current_release_or_the_pin_or_revives_an_undo
     for stale in copies:
         merged = stale.merged(latest)
         assert merged == latest.merged(stale)
-        assert merged.releases[-len(latest.releases) :] == latest.releases
+        assert merged.releases[-1] == latest.releases[-1]
+        assert all(release in merged.releases for release in latest.releases)
         assert merged.pinned == latest.pinned
         assert {r.number for r in merged.releases}.isdisjoint(r.number for r in latest.undone)
+
+
+@given(
+    st.lists(
+        st.tuples(st.integers(0, 2), st.sampled_from(["deploy", "deploy", "rollback", "resume", 0, 1, 2])),
+        min_size=8,
+        max_size=30,
+    )
+)
+def test_diverged_copies_merge_in_any_order_to_all_releases_and_the_latest_pin(steps):
+    """A number stands for merging with that clone."""
+    undone = set()
+    pinned_s = None
+
+    with mock.patch.object(time, "time", return_value=1.0) as clock:
+        copies = [deployed(EMPTY, "first", at_s=1)] * 3
+        for clock.return_value, (who, step) in enumerate(steps, start=2):
+            history = copies[who]
+            if step == "deploy":
+                copies[who] = deployed(history, f"at {clock()}", at_s=clock())
+            elif step == "resume":
+                copies[who] = history.without_pin()
+                pinned_s = None
+            elif step != "rollback":
+                copies[who] = history.merged(copies[step])
+            elif len(history.releases) > 1:
+                *_, target, current = history.releases
+                copies[who] = history.rolled_back_to(target)
+                undone.add(current.deployed_s)
+                pinned_s = pinned_s if target == history.pinned else clock()
+
+    expected = sorted({release.deployed_s for copy in copies for release in copy.releases} - undone)
+    results = [reduce(History.merged, order) for order in itertools.permutations(copies)]
+    for merged in results:
+        assert [release.deployed_s for release in merged.releases] == expected
+        assert {release.deployed_s for release in merged.undone} == undone
+        assert len({release.number for release in (*merged.releases, *merged.undone)}) == len(expected) + len(undone)
+        assert (merged.pinned_s, merged.pinned, listed(merged)) == (pinned_s, results[0].pinned, listed(results[0]))
+
+
+def test_a_stale_clone_on_a_replaced_head_loses_no_release_and_revives_none():
+    laptop = deployed(EMPTY, "a", at_s=1)
+    in_ci = deployed(laptop, "b", at_s=2)
+    assert listed(in_ci.merged(deployed(laptop, "c", at_s=4e9))) == [(1, "a"), (2, "b"), (3, "c")]
+
+    merged = in_ci.rolled_back_to(in_ci.releases[0]).merged(deployed(in_ci, "c", at_s=4e9))
+    assert (listed(merged), merged.pinned.content) == ([(1, "a"), (3, "c")], "a")
+
+
+def test_a_pin_that_0_10_0_has_ended_stays_ended():
+    history = deployed(EMPTY, "good", "bad")
+    pinned = history.rolled_back_to(history.releases[0])
+    old_pinned, old_resumed = (h.model_copy(update={"pin_changed_s": None}) for h in (pinned, pinned.without_pin()))
+
+    assert EMPTY.merged(old_pinned).pinned.content == "good"
+    assert old_pinned.merged(old_resumed).pinned is None
 
 
 def test_a_fresh_clones_first_release_on_a_new_cluster_follows_the_earlier_ones():

@@ -254,7 +254,7 @@ def test_a_full_disk_does_not_stop_a_deployment(shop, cluster, monkeypatch):
     assert served_notes(cluster) is None
 
 
-@pytest.mark.parametrize(("text", "rule"), [("{", "cannot be read"), (json.dumps({"version": 2}), "newer release")])
+@pytest.mark.parametrize(("text", "rule"), [("{", "cannot be read"), (json.dumps({"version": 3}), "newer release")])
 def test_an_unreadable_history_is_reported_and_kept(shop, text, rule):
     path = shop / ".coe/releases/cluster.json"
     path.write_text(text)

@@ -205,7 +205,7 @@ def test_the_store_restores_the_pin_to_a_new_cluster_and_gets_no_model(shop, clu
     assert [path.name for path in (tmp_path / "store").rglob("*.*")] == ["shop.json"]
 
 
-@pytest.mark.parametrize(("text", "rule"), [("{", "is damaged"), (json.dumps({"version": 2}), "newer release")])
+@pytest.mark.parametrize(("text", "rule"), [("{", "is damaged"), (json.dumps({"version": 3}), "newer release")])
 def test_an_unreadable_copy_is_reported_and_kept(shop, cluster, text, rule):
     path = cluster.head / "shop/record.json"
     path.write_text(text)

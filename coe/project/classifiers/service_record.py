@@ -27,7 +27,7 @@ from coe.project.classifiers.shared_results import (
     restore_live_plan,
 )
 from coe.project.folder import Notify, ProjectFolder, locked
-from coe.project.history import SAMPLES, History, Release, read_history, write_history
+from coe.project.history import HISTORY_VERSION, SAMPLES, History, Release, read_history, write_history
 from coe.project.layout import LAST_PIN
 from coe.project.ledgers import read_from_store, write_to_store
 from coe.project.on_cluster import SERVED
@@ -35,7 +35,7 @@ from coe.project.release_files import is_stored, store_file, stored_path
 from coe.project.rounds import Rounds, merge_rounds, read_rounds
 from coe.project.running import running
 from coe.storage import files
-from coe.storage.versioned import VERSION, read_fields, write_fields
+from coe.storage.versioned import read_fields, write_fields
 from coe.types import FrozenModel
 
 if TYPE_CHECKING:
@@ -51,7 +51,7 @@ MAX_SHARED_BYTES = 500 * 2**20
 class ServiceRecord(FrozenModel):
     """One copy of the record."""
 
-    version: int = VERSION
+    version: int = HISTORY_VERSION
     history: History = History(is_local=False)
     rounds: Rounds = Rounds()
     results: SharedResults = SharedResults()
@@ -313,7 +313,7 @@ def _parse(content: bytes, place: str) -> ServiceRecord:
 
     try:
         fields = json.loads(content)
-        check_version(place, fields.get("version"), VERSION)
+        check_version(place, fields.get("version"), HISTORY_VERSION)
         return ServiceRecord.model_validate(fields)
     except (ValueError, AttributeError):
         raise ValueError(f"{place} is damaged; delete it, and the next deployment restores it from .coe") from None

@@ -69,7 +69,10 @@ def _previous_release(project: ProjectFolder, history: History, notify: Notify) 
         current = "a plan that is not among the kept releases"
     else:
         current = str(releases[-1])
-        releases = releases[:-1]
+
+        # A fresh clone may have deployed the same again on a new cluster.
+        while releases and history.is_current(releases[-1]):
+            releases = releases[:-1]
 
     if not releases:
         place = "on this machine" if history.is_local else "on a cluster"
