@@ -42,6 +42,11 @@ def shares(folder: Path, found: Contents, named: Mapping[str, object]) -> dict[s
 
 
 def model_files(folder: Path, paths: Collection[Path], named: Mapping[str, object]) -> set[Path]:
-    """Return those of some files that the programs need, or that their code or settings mention."""
-    needed, words = _needed(folder, paths, set(_texts(list(named.values()))))
-    return needed | {path for path in paths if _is_spoken_of(path, words)}
+    """Return those of some files that the programs need, or that their code or settings mention, however indirectly."""
+    names = set(_texts(list(named.values())))
+    while True:
+        needed, words = _needed(folder, paths, names)
+        mentioned = {path.as_posix() for path in paths if _is_spoken_of(path, words)}
+        if mentioned <= names:
+            return needed
+        names |= mentioned

@@ -58,6 +58,8 @@ class Release(FrozenModel):
         executables: The files that may be executed.
         models: A digest of its models alone. It is empty up to release 0.9.0, whose `content` had all uploads.
         inputs: A digest of what its plan was made from, if that is known.
+        replaced: The files that later deployments of this release have changed or removed, oldest first. No model
+            mentions them, but one may find them by itself.
         application: The Ray Serve application that ran it. It is empty up to release 0.10.0.
         cluster: The address of that application's cluster, likewise.
     """
@@ -70,6 +72,7 @@ class Release(FrozenModel):
     executables: tuple[str, ...] = ()
     models: str = ""
     inputs: str = ""
+    replaced: tuple[dict[InnerPath, Sha256], ...] = ()
     application: str = ""
     cluster: str = ""
 
@@ -137,7 +140,9 @@ class History(FrozenModel):
     def used_files(self) -> set[str]:
         """The SHA-256 of every file that a rollback may need."""
         submitted = None if self.submission is None else self.submission.release
-        return {sha256 for release in (*self.releases, submitted) if release for sha256 in release.files.values()}
+        releases = filter(None, (*self.releases, *self.undone[-1:], submitted))
+        versions = (files for release in releases for files in (release.files, *release.replaced))
+        return {sha256 for files in versions for sha256 in files.values()}
 
     def is_current(self, release: Release) -> bool:
         """Return whether a release serves the same as the last one."""

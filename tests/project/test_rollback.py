@@ -162,10 +162,38 @@ def test_an_uploaded_file_that_no_model_mentions_makes_no_release(shop, cluster)
     assert served_notes(cluster) is None
 
 
-def test_an_upgrade_from_0_9_0_makes_no_release(shop, cluster):
+def test_weights_that_only_a_chain_of_settings_names_are_restored(shop, cluster):
+    with (shop / MODELS).open("a") as file:
+        file.write('SETTINGS = "config.json"\n')
+    (shop / "config.json").write_text('{"include": "model.yaml"}')
+    (shop / "model.yaml").write_text("checkpoint: best.bin")
+    for weights in ("good", "bad"):
+        (shop / "best.bin").write_text(weights)
+        up(shop)
+
+    up(shop, "--rollback")
+
+    assert (cluster.package("small") / "best.bin").read_text() == "good"
+
+
+def test_a_file_that_changes_without_a_release_is_kept_until_it_is_withheld(shop):
+    for weights in ("good", "bad", "bad"):
+        (shop / "found.bin").write_text(weights)
+        up(shop)
+
+    _, copy, target = attempt(shop, "up", *ADDRESS, "--rollback").stderr.partition("former file:")[2].split()[:3]
+    assert ((shop / copy).read_text(), target) == ("good", "found.bin")
+
+    (shop / ".coeignore").write_text("found.bin")
+    up(shop)
+    assert not (shop / copy).exists()
+
+
+@pytest.mark.parametrize("models", ["", "a digest of fewer files"], ids=["0.9.0", "0.10.0"])
+def test_an_upgrade_makes_no_release(shop, cluster, models):
     path = shop / ".coe/releases/cluster.json"
     stored = json.loads(path.read_text())
-    stored["releases"][0] |= {"models": "", "content": "a digest of all uploads"}
+    stored["releases"][0] |= {"models": models, "content": "a digest of all uploads"}
     path.write_text(json.dumps(stored))
     cluster.start_over()
 

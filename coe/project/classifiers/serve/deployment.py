@@ -31,7 +31,7 @@ from coe.project.classifiers.deployable import Deployable
 from coe.project.classifiers.project import ClassifierProject
 from coe.project.classifiers.serve.check_samples import sample_files
 from coe.project.classifiers.serve.entrance import Entrance
-from coe.project.classifiers.serve.kept_release import try_to_keep, with_current_digests
+from coe.project.classifiers.serve.kept_release import try_to_keep, with_current_digests, with_replaced_files
 from coe.project.classifiers.serve.replanned import plan_to_deploy, served_plan
 from coe.project.classifiers.serve.serve_config import (
     file_references,
@@ -179,7 +179,7 @@ class Deployment:
             if self._restored is not None:
                 history = history.rolled_back_to(self._restored)
             else:
-                history = with_current_digests(history, self.packaged.source)
+                history = with_current_digests(history, self.packaged.source, self._release)
                 self._warn_of_rollback(history)
 
             is_repeated = self._release is not None and history.is_current(self._release)
@@ -270,6 +270,9 @@ def _settle_submission(project: ProjectFolder, entrance: Entrance, notify: Notif
 def _record_release(
     project: ProjectFolder, before: History, release: Release | None, served: str, notify: Notify
 ) -> None:
+    if release is not None:
+        release = with_replaced_files(release, before, project.folder)
+
     after = before.with_release(release, served)
     write_history(project.cache, after)
 

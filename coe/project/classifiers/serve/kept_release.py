@@ -38,7 +38,7 @@ from coe.project.classifiers.project import ClassifierProject
 from coe.project.classifiers.stages.observations import stored_observations
 from coe.project.file import FILE, ProjectFile, read_settings
 from coe.project.folder import Notify, ProjectFolder
-from coe.project.history import RECORD, RELEASES, SAMPLES, SOURCES, History, Release
+from coe.project.history import MAX_RELEASES, RECORD, RELEASES, SAMPLES, SOURCES, History, Release
 from coe.project.project_data import ProjectData
 from coe.project.release_files import delete_unused_files, restore_files, store_file, store_text, stored_path
 from coe.project.rollout import travelling
@@ -150,9 +150,28 @@ def _content_digest(record: DeploymentRecord, models: str) -> str:
     return digest(models, cascade, layout, plan.router.replicas, settings, record.clients)
 
 
-def with_current_digests(history: History, source: Deployable) -> History:
-    """Make a last release of 0.9.0 comparable with a new one, so that an upgrade alone makes no release."""
-    if not history.releases or history.releases[-1].models:
+def with_replaced_files(release: Release, history: History, folder: Path) -> Release:
+    """Let a release that counts as the current one keep the files that it replaces, unless they are now withheld."""
+    if not history.is_current(release):
+        return release
+
+    def is_kept(name: str, sha256: str) -> bool:
+        is_withheld = name not in release.files and (folder / name).exists()
+        return name not in (FILE, RECORD, SOURCES, SAMPLES) and release.files.get(name) != sha256 and not is_withheld
+
+    current = history.releases[-1]
+    versions = []
+    for version in (*current.replaced, current.files):
+        if kept := {name: sha256 for name, sha256 in version.items() if is_kept(name, sha256)}:
+            versions.append(kept)
+
+    del versions[1:-MAX_RELEASES]  # the first is that of the original deployment
+    return release.model_copy(update={"replaced": tuple(versions)})
+
+
+def with_current_digests(history: History, source: Deployable, release: Release | None) -> History:
+    """Make the last release comparable with a new one, so that an upgrade of `coe` alone makes no release."""
+    if not history.releases or release is None or history.is_current(release):
         return history
 
     *earlier, last = history.releases
@@ -162,6 +181,9 @@ def with_current_digests(history: History, source: Deployable) -> History:
         return history
 
     models = _models_digest(source, record, last.files)
+    if last.models and (models != release.models or not last.files.keys() <= release.files.keys()):
+        return history
+
     last = last.model_copy(update={"models": models, "content": _content_digest(record, models)})
     return history.model_copy(update={"releases": (*earlier, last)})
 

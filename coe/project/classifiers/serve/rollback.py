@@ -7,6 +7,7 @@ deploys that release instead of the project's plan, so that a schedule cannot br
 from __future__ import annotations
 
 import logging
+import shlex
 from collections.abc import Iterator
 from contextlib import contextmanager
 
@@ -23,7 +24,7 @@ from coe.project.folder import Notify, ProjectFolder, location
 from coe.project.history import SAMPLES, SOURCES, History, Release, read_history
 from coe.project.kind import Switch
 from coe.project.on_cluster import last_served
-from coe.project.release_files import STORE
+from coe.project.release_files import STORE, stored_path
 
 log = logging.getLogger("coe")
 
@@ -45,6 +46,9 @@ def release_to_deploy(
         return
 
     _refuse_files_in_image(project, history)
+    if switch == "rollback" and history.releases:
+        _name_replaced_files(project, history.releases[-1], record, notify)
+
     release = history.pinned if switch is None and history.pinned else _previous_release(project, history, notify)
 
     with restored_release(project, _with_available_files(project, history, release, record)) as source:
@@ -86,6 +90,16 @@ def _previous_release(project: ProjectFolder, history: History, notify: Notify) 
     notify(f"current: {current}")
     notify(f"rolling back to {releases[-1]}, with its models and certificate")
     return releases[-1]
+
+
+def _name_replaced_files(project: ProjectFolder, current: Release, record: SharedRecord, notify: Notify) -> None:
+    """Say how to undo the changes that made no release, since a rollback skips them."""
+    versions = {name: sha256 for version in current.replaced for name, sha256 in version.items()}
+    missing = record.fetch_release(current.model_copy(update={"files": versions}))
+
+    for name in sorted(versions.keys() - missing):
+        copy = shlex.join(["cp", str(stored_path(project.cache, versions[name])), str(project.folder / name)])
+        notify(f"{name} changed without a release, because no model mentions it. To get the former file: {copy}")
 
 
 def _refuse_files_in_image(project: ProjectFolder, history: History) -> None:
