@@ -28,6 +28,7 @@ from coe.students.text_transformer import EarlyExits, Int8Text, JointLinear, Tok
 from coe.students.word_overlap import WordOverlap
 from coe.types import Count, FrozenModel, Member, Pool
 from coe.types.pool import DRAFT_STUDENTS, STUDENT, STUDENTS, LabelOutputs
+from coe.utils.machine_failures import is_machine_failure
 
 log = logging.getLogger("coe.students")
 
@@ -126,6 +127,11 @@ def stored_generations(students_folder: Path, fingerprints: Mapping[Recipe, str]
     return {recipe: record.generation for recipe, record in records.items() if record}
 
 
+def needs_training(students_folder: Path, recipe: Recipe, fingerprint: str) -> bool:
+    """Return whether `load_or_train_students` would train a recipe's student."""
+    return _read_record(students_folder / recipe.name, fingerprint) is None and all(map(find_spec, recipe.packages))
+
+
 def load_or_train_students(
     data: TrainingSet,
     fingerprint: str,
@@ -143,7 +149,7 @@ def load_or_train_students(
         students_folder: The folder for the students, relative to the project.
 
     Raises:
-        Unavailable: scikit-learn is not installed.
+        Unavailable: scikit-learn is not installed, or the machine fails to train a student for a live sample.
     """
     for recipe in recipes:
         name = STUDENT + recipe.name
@@ -161,6 +167,9 @@ def load_or_train_students(
             try:
                 record = _train_and_replace(recipe, data, fingerprint, data.folder / folder)
             except Exception as error:
+                if students_folder == DRAFT_STUDENTS:
+                    _raise_if_transient(error, recipe, data.folder / STUDENTS)
+
                 # Any library may fail, as may the reference on synthetic rows. The other students may still do.
                 if not isinstance(error, CoeError):
                     log.warning("training %s failed", name, exc_info=error)
@@ -174,6 +183,18 @@ def load_or_train_students(
             yield Member(name=name, label_outputs=_label_outputs(data), **fields)
         elif recipe.name != FirstTrees.name:  # that recipe is tried on every estimator, so it needs no note
             yield f"{name} was not trained: {record.unsuitable}."
+
+
+def _raise_if_transient(error: Exception, recipe: Recipe, current_students: Path) -> None:
+    """Stop before a test spends live queries on a cascade that lacks a student only for now."""
+    trained = {path.parent.name for path in current_students.glob(f"*/{RECORD}")}
+    was_never_available = bool(trained) and recipe.name not in trained  # as on a machine without internet access
+
+    if is_machine_failure(error) or (isinstance(error, Unavailable) and not was_never_available):
+        raise Unavailable(
+            f"{STUDENT}{recipe.name} was not trained ({type(error).__name__}: {error}). No queries or error budget "
+            "were spent. Fix this and repeat the command, or list only other recipes under `students` in coe.yaml"
+        ) from error
 
 
 def _label_outputs(data: TrainingSet) -> LabelOutputs | None:
@@ -205,6 +226,9 @@ def _train_and_replace(recipe: Recipe, data: TrainingSet, fingerprint: str, fold
         with threadpool_limits(1):  # so that the result does not depend on the number of cores
             recipe.train(data, staging)
     except UnsuitableModel as error:
+        if is_machine_failure(error):
+            raise
+
         unsuitable = str(error)
         shutil.rmtree(staging)
         staging.mkdir()

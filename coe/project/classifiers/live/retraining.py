@@ -7,7 +7,7 @@ students and results are untouched, so that `coe up` has nothing to do. `coe.cas
 from __future__ import annotations
 
 from collections.abc import Sequence
-from contextlib import ExitStack
+from contextlib import ExitStack, suppress
 from dataclasses import dataclass, replace
 from pathlib import Path
 from typing import Any
@@ -183,6 +183,8 @@ class _Trial:
         # An error in these steps costs neither the sample nor any error budget.
         candidate.predictions()
         candidate.profiles()
+        with suppress(CannotCertify, Infeasible):  # the plan raises them again
+            candidate.stages.cascades.candidate_front()
 
         self.store.record_round(self.queries)
         self.record.publish()
