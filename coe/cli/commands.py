@@ -15,7 +15,7 @@ from coe.cli.consent import ask_first, is_attended
 from coe.cli.console import HERE, Folder, Yes, place, refuse_together, say, set_project, show, steps
 from coe.errors import InvalidInput, Problem, is_cluster_folder
 from coe.project.file import FILE
-from coe.project.folder import ProjectFolder, locked
+from coe.project.folder import ProjectFolder, locked, run_as_reader
 from coe.project.gateway.kind import Gateway
 from coe.project.kind import BenchOptions, Output, PlanOptions, ProjectKind, ReportOptions, SimulateOptions, json_text
 from coe.project.opening import kind_of
@@ -121,9 +121,7 @@ def check(
         rule = "applies to a request log, not to a project"
         raise InvalidInput(Problem("--requests-per-month", rule, str(folder), "pass the log: coe check requests.jsonl"))
     ask_first(folder, yes=yes)
-    with _locked(folder, "coe check", yes=yes) as kind:
-        output = kind.check(svg=svg, as_json=as_json)
-    _print(output)
+    _print(_read(folder, "coe check", lambda kind: kind.check(svg=svg, as_json=as_json), yes=yes))
 
 
 def _check_log(log: Path, more: Sequence[Path], *, yes: bool, per_month: float | None) -> None:
@@ -406,6 +404,10 @@ def plan(
         )
     ask_first(folder)
     options = PlanOptions(changes, against, allowed, write, measure, svg, regions, as_json, as_yaml, details, trial)
+    if measure is None and write is None:
+        _print(_read(folder, "coe plan", lambda kind: kind.plan(options, say)))
+        return
+
     with _locked(folder, "coe plan") as kind:
         output = kind.plan(options, say)
     _print(output)
@@ -502,6 +504,12 @@ def _locked(folder: Path, command: str, *, yes: bool | None = None) -> Iterator[
     """Open a project for a command that writes to it, after waiting for any other such command."""
     with _opened(folder, yes=yes) as kind, locked(kind.project, command):
         yield kind_of(ProjectFolder(folder, kind.project.progress, kind.project.go_on))
+
+
+def _read(folder: Path, command: str, run: Callable[[ProjectKind], Output], *, yes: bool | None = None) -> Output:
+    """Run a command that waits for others only if a result is missing."""
+    with _opened(folder, yes=yes) as kind:
+        return run_as_reader(kind.project, command, lambda: run(kind_of(kind.project)))
 
 
 @contextmanager

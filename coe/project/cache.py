@@ -14,9 +14,12 @@ from contextlib import suppress
 from pathlib import Path
 from typing import Any, TypeVar, cast
 
+from pydantic import ValidationError
+
 from coe.errors import CoeError, InvalidInput, Problem, check_version
-from coe.project.layout import MANIFEST, entry_of
+from coe.project.layout import ENTRIES, MANIFEST, entry_of
 from coe.project.lock import LockState, hold_lock, try_lock
+from coe.project.reading import lock_reader
 from coe.storage import files
 from coe.storage.permissions import PRIVATE, private_folder
 from coe.storage.versioned import VERSION
@@ -31,7 +34,11 @@ Fingerprints = Mapping[str, str]
 
 
 class ProjectCache:
-    """The cached results of one project. A command holds its lock; a write outside one takes it briefly."""
+    """The cached results of one project.
+
+    Reading takes no lock. How a file is written follows from its role in `coe.project.layout`: a cache is skipped if
+    the project is busy or cannot be written, and anything else waits for the lock.
+    """
 
     def __init__(self, project: Path) -> None:
         self.folder = project / FOLDER
@@ -82,17 +89,44 @@ class ProjectCache:
         if loaded is not None and loaded[0] == (_file_state(path), inputs):
             return cast(T, loaded[1])
 
-        def read_or_compute() -> T:
-            if self.is_fresh(name, inputs, survives_upgrade=survives_upgrade):
-                with suppress(CoeError):  # another release may have written the file
-                    return read(path)
-            result = compute()
-            self.store(name, inputs, lambda path: write(path, result))
-            return result
-
-        value = read_or_compute()
+        value = self.read_or_compute(
+            name, inputs, compute=compute, read=read, write=write, survives_upgrade=survives_upgrade
+        )
         self._loaded[name] = ((_file_state(path), inputs), value)
         return value
+
+    def read_or_compute(
+        self,
+        name: str,
+        inputs: Fingerprints,
+        *,
+        compute: Callable[[], T],
+        read: Callable[[Path], T],
+        write: Callable[[Path, T], object],
+        survives_upgrade: bool = False,
+    ) -> T:
+        """Return the result of `get`, without keeping it in memory."""
+        path = self.path(name)
+        state = _file_state(path)
+        if self.is_fresh(name, inputs, survives_upgrade=survives_upgrade):
+            with suppress(CoeError, ValidationError):  # another release may have written the file
+                result = read(path)
+                if _file_state(path) == state:  # no other process has replaced it
+                    return result
+
+        self.prepare_write(name)
+        result = compute()
+        self.store(name, inputs, lambda path: write(path, result))
+        return result
+
+    def forget_loaded(self) -> None:
+        """Discard the results in memory."""
+        self._loaded.clear()
+
+    def record_states(self) -> list[object]:
+        """Return a value that changes with every record that plans are made from."""
+        names = (name for entry in ENTRIES if entry.role == "record" and entry.is_drafted for name in entry.paths)
+        return [_file_state(self.folder / name) for name in names if name != MANIFEST]  # caches change that too
 
     def is_fresh(self, name: str, inputs: Fingerprints, *, survives_upgrade: bool = False) -> bool:
         """Return whether a file is intact and was computed from these inputs.
@@ -134,8 +168,23 @@ class ProjectCache:
         check_version(str(path), entry.get("version"), VERSION)
         return dict(entry.get("inputs") or {})
 
+    def prepare_write(self, name: str) -> None:
+        """Lock the project unless a file is a cache. Call this before expensive work, as a reader may start over."""
+        if entry_of(name).role != "cache":
+            lock_reader(self.folder)
+
     def store(self, name: str, inputs: Fingerprints, write: Callable[[Path], object]) -> None:
         """Write a file and record its inputs."""
+        if entry_of(name).role != "cache":
+            lock_reader(self.folder)
+            self._write(name, inputs, write)
+            return
+
+        with suppress(OSError, CoeError), try_lock(self.folder) as state:
+            if state is not LockState.BUSY:
+                self._write(name, inputs, write)
+
+    def _write(self, name: str, inputs: Fingerprints, write: Callable[[Path], object]) -> None:
         self.make_folder()
         path = self.path(name)
         private_folder(path.parent)
@@ -151,12 +200,6 @@ class ProjectCache:
     def store_text(self, name: str, inputs: Fingerprints, text: str) -> None:
         """Write a text file and record its inputs."""
         self.store(name, inputs, lambda path: files.write_text(path, text))
-
-    def try_store_text(self, name: str, inputs: Fingerprints, text: str) -> None:
-        """Store a text file that only saves time, unless the folder is read-only or another process has its lock."""
-        with suppress(OSError, CoeError), try_lock(self.folder) as state:
-            if state is not LockState.BUSY:
-                self.store_text(name, inputs, text)
 
     def read_json(self, name: str) -> Any:
         """Return the content of a JSON file, without checking that it is fresh."""

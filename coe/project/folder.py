@@ -9,11 +9,12 @@ from collections.abc import Callable, Iterator
 from contextlib import contextmanager, suppress
 from functools import cached_property, partial
 from pathlib import Path
-from typing import TYPE_CHECKING
+from typing import TYPE_CHECKING, TypeVar
 
 from coe.project.cache import ProjectCache, digest
 from coe.project.file import FILE, ProjectFile, read_project
 from coe.project.lock import LockState, hold_lock
+from coe.project.reading import Reader
 from coe.project.upkeep import tidy, tidy_unless_busy
 from coe.types.base import NAME
 from coe.types.pool import STUDENTS
@@ -23,6 +24,8 @@ if TYPE_CHECKING:
     from coe.project.project_data import ProjectData
 
 log = logging.getLogger("coe")
+
+T = TypeVar("T")
 
 Progress = Callable[[str, int, int], None]
 """A callback for long steps, which gets the step's name, the work done and the total work.
@@ -80,6 +83,10 @@ class ProjectFolder:
     def _reread_file(self) -> None:
         """Read `coe.yaml` again, and forget what was computed from it."""
         self.file = self._read_file()
+        self._forget_results()
+
+    def _forget_results(self) -> None:
+        self.cache.forget_loaded()
         for name in list(vars(self)):
             if isinstance(getattr(type(self), name, None), cached_property):
                 delattr(self, name)
@@ -119,6 +126,24 @@ def locked(project: ProjectFolder, purpose: str) -> Iterator[None]:
             if file_version(project.folder / FILE) != version:
                 project._reread_file()
         yield
+
+
+def run_as_reader(project: ProjectFolder, purpose: str, command: Callable[[], T]) -> T:
+    """Return the result of a command that enters `locked` only if it has to write; see `coe.project.reading`."""
+    tidy_unless_busy(project.folder)
+    version = file_version(project.folder / FILE)
+    records = project.cache.record_states()
+
+    def is_edited() -> bool:
+        return file_version(project.folder / FILE) != version
+
+    reader = Reader(
+        project.cache.folder,
+        hold_lock=partial(locked, project, purpose),
+        is_outdated=lambda: is_edited() or project.cache.record_states() != records,
+        forget=lambda: project._reread_file() if is_edited() else project._forget_results(),
+    )
+    return reader.run(command)
 
 
 def file_version(path: Path) -> tuple[int, bytes] | None:

@@ -4,7 +4,6 @@ from __future__ import annotations
 
 import copy
 from collections.abc import Callable, Mapping, Sequence
-from contextlib import nullcontext
 from functools import wraps
 from pathlib import Path
 from typing import TYPE_CHECKING, Any, Self, TypeVar, cast
@@ -16,7 +15,7 @@ from coe.project.classifiers.deployable import missing_data, recorded_deployment
 from coe.project.classifiers.project import ClassifierProject
 from coe.project.classifiers.stages.pipeline import Stages
 from coe.project.file import FILE, ProjectFile
-from coe.project.folder import Confirm, Progress, ProjectFolder, file_version, locked
+from coe.project.folder import Confirm, Progress, ProjectFolder, file_version, locked, run_as_reader
 from coe.project.kind import Load, WhatIf
 from coe.project.opening import has_self_hosted_models, kind_of
 
@@ -42,6 +41,16 @@ def _locking(method: MethodT) -> MethodT:
             return method(self, *args, **kwargs)
 
     return cast(MethodT, with_lock)
+
+
+def _reading(method: MethodT) -> MethodT:
+    """Make a method take the project's lock only if a result is missing."""
+
+    @wraps(method)
+    def as_reader(self: ProjectFolder, *args: Any, **kwargs: Any) -> Any:
+        return run_as_reader(self, f"Project.{method.__name__}", lambda: method(self, *args, **kwargs))
+
+    return cast(MethodT, as_reader)
 
 
 class Project(ClassifierProject):
@@ -191,8 +200,8 @@ class Project(ClassifierProject):
         self.name = current.name
         self._stages = None
 
-    def _reread_file(self) -> None:
-        super()._reread_file()
+    def _forget_results(self) -> None:
+        super()._forget_results()
         self._stages = None
 
     @property
@@ -200,16 +209,16 @@ class Project(ClassifierProject):
         """Whether the project has self-hosted LLMs that `coe` starts."""
         return has_self_hosted_models(self)
 
-    predictions = _locking(ClassifierProject.predictions)
-    profiles = _locking(ClassifierProject.profiles)
+    predictions = _reading(ClassifierProject.predictions)
+    profiles = _reading(ClassifierProject.profiles)
     measure = _locking(ClassifierProject.measure)
-    front = _locking(ClassifierProject.front)
-    cascades = _locking(ClassifierProject.cascades)
+    front = _reading(ClassifierProject.front)
+    cascades = _reading(ClassifierProject.cascades)
 
     # `| Any` in a return type stands for a gateway's result, so that code for classifiers needs no cast.
 
     @restoring_threads()
-    @_locking
+    @_reading
     def check(self, *, load: Load = None, what_if: WhatIf = None) -> Check | Any:
         """Estimate the monthly cost and the savings over the baseline, like `coe check`.
 
@@ -229,7 +238,7 @@ class Project(ClassifierProject):
         return kind_of(self).estimate(load, what_if)
 
     @restoring_threads()
-    @_locking
+    @_reading
     def plan(self, *, load: Load = None, what_if: WhatIf = None) -> Plan | Any:
         """Find the cheapest plan that `cascade` and `placement` in `coe.yaml` allow.
 
@@ -274,10 +283,15 @@ class Project(ClassifierProject):
         from coe.project.classifiers.label_types import to_labels
         from coe.project.classifiers.local_cascade import LocalCascade
 
-        # Only the first call may have to make the plan, so later ones wait for no command.
-        with locked(self, "Project.predict") if self._local_cascade is None else nullcontext():
-            record = recorded_deployment(self) if missing_data(self) else None
-            plan = self.certified_plan() if record is None else record.plan
+        def find_plan() -> tuple[Plan, tuple[str, ...]]:
+            if missing_data(self):
+                record = recorded_deployment(self)
+                return record.plan, record.features
+            return self.certified_plan(is_brief=True), self.features
+
+        # Only the first call may have to make the plan, so later ones save the time to inspect `.coe`.
+        is_first = self._local_cascade is None
+        plan, features = run_as_reader(self, "Project.predict", find_plan) if is_first else find_plan()
 
         if self._local_cascade is None or self._local_cascade.plan != plan:
             paid = [p.member for p in plan.placements if p.api is not None and not p.calls_deployment]
@@ -286,7 +300,7 @@ class Project(ClassifierProject):
             if (paid or live) and not (self.go_on and self.go_on(f"Send {requests} whenever predict is called?")):
                 remedy = "approve them: coe.open(folder, go_on=lambda question: True)"
                 raise InvalidInput(Problem("predict", f"would send {requests}", remedy=remedy))
-            self._local_cascade = LocalCascade(plan, self.folder, (record or self).features)
+            self._local_cascade = LocalCascade(plan, self.folder, features)
 
         names = self._local_cascade.predict(items)
         label_type = None if self.file.data is None else self.file.data.label_type

@@ -16,7 +16,7 @@ from hypothesis.stateful import RuleBasedStateMachine, initialize, invariant, ru
 
 import coe
 from coe.cli.main import INTERRUPTED
-from coe.errors import CannotCertify, Stale
+from coe.errors import CannotCertify, InvalidInput, Stale
 from coe.members.code import check_unchanged
 from coe.project.classifiers.stages import cascades
 from coe.project.draft import DraftCache
@@ -24,7 +24,9 @@ from coe.project.history import read_history
 from coe.project.layout import ENTRIES, entry_of
 from coe.types.billing import DAY_S
 from tests.journeys.commands import Result, run
+from tests.journeys.commands import attempt as try_command
 from tests.life.world import BENCH_MARK, HISTORY, SAMPLE_ROWS, World, edit_settings, read_settings, replace_tree, texts
+from tests.support.git import commit, git
 
 ROUND = "sample --recertify"
 WRITES = {ROUND: 70, "sample": 12, "up": 40, "up --rollback": 30, "check": 12}
@@ -38,6 +40,14 @@ EDITS = {
     "guarantee": partial(edit_settings, section="promise", differs="at most 18% from large"),
     "code": lambda folder: _append(folder / "life_models.py", "# edited\n"),
 }
+DETOURS = {
+    "commit": (["checkout {older}"], ["checkout main"]),
+    "branch": (["checkout -B hotfix {older}"], ["checkout main"]),
+    "reset": (["reset --hard {older}"], ["reset --hard {latest}"]),
+    "stash": ([], []),
+}
+"""The Git commands that lead away and back. Uncommitted changes are stashed around each."""
+READERS = ["report", "report --all"]
 REFUSALS = {
     "sample": "has no recent sample of inputs|must be set to sample inputs",
     "up": "no earlier release",
@@ -153,6 +163,36 @@ class Life(RuleBasedStateMachine):
         origin = self._clone(who)
         folder = self.world.clone(origin.folder, f"clone-{len(self.clones)}")
         self.clones.append(Clone(folder, origin.data if origin.data.startswith(".coe") else ""))
+
+    @rule(who=clones)
+    def commit(self, who: int) -> None:
+        commit(self._clone(who).folder)
+
+    @rule(who=clones, name=st.sampled_from(list(DETOURS)), age=st.integers(0, 3), reader=st.sampled_from(READERS))
+    def take_detour(self, who: int, name: str, age: int, reader: str) -> None:
+        """Read an older version of the project. Afterward, it must have the same queries, plan and answers."""
+        folder = self._clone(who).folder
+        before = self._state_of(folder)
+
+        commits = git(folder, "rev-list --reverse HEAD").split()
+        revisions = {"older": commits[age % len(commits)], "latest": commits[-1]}
+        away, back = ([command.format(**revisions) for command in way] for way in DETOURS[name])
+        if git(folder, "status --porcelain"):
+            away.insert(0, "stash --include-untracked")
+            back.append("stash pop")
+
+        git(folder, "status", *away)
+        try_command(folder, *reader.split())
+        git(folder, "reset --hard", "clean --force -d", *back)
+
+        assert self._state_of(folder) == before, "a detour has changed the project"
+
+    def _state_of(self, folder: Path) -> object:
+        try:
+            results = self._answers_and_bills(folder)
+        except InvalidInput as error:  # a clone may lack the rows
+            results = type(error)
+        return results, _live_batches(folder)
 
     @rule(days=st.sampled_from([0.4, 2, 20, 100]))
     def let_days_pass(self, days: float) -> None:

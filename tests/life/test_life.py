@@ -50,6 +50,16 @@ def test_an_export_waits_for_a_round_and_a_clone_without_its_rows_runs_the_next(
     life.everything_holds()
 
 
+@pytest.mark.parametrize(("name", "reader"), [("commit", "report"), ("stash", "report"), ("reset", "plan")])
+def test_a_detour_after_a_round_changes_nothing(life, name, reader):
+    assert "Replacing the running cascade" in life.run(0, ROUND).text
+
+    life.take_detour(0, name, 0, reader)
+    life.commit(0)
+    life.let_days_pass(100)
+    life.take_detour(0, name, 1, reader)
+
+
 def test_clones_without_a_history_share_the_budget_of_a_sample(life):
     life.edit(0, "no history")
     life.run(0, ROUND)

@@ -46,6 +46,7 @@ from coe.types.billing import DAY_S
 from coe.types.records import Answer, Bench, BenchAnswer
 from tests.journeys.commands import Result, attempt, run
 from tests.project.stand_in_cluster import ADDRESS, StandInCluster
+from tests.support.git import commit, create_repository
 
 LOAD_PER_S = 5
 SAMPLE_ROWS = 200
@@ -183,8 +184,12 @@ class World:
             self.cluster.args = {}
             self.sent_s = ()
             write_project(folder, has_student=has_student)
+            edit_settings(folder, "service", ledger={})  # the first commit keeps no queries
+            create_repository(folder)
+            edit_settings(folder, "service", ledger=HISTORY)
 
         run(folder, "up")
+        commit(folder)
         self.send_traffic()
         self.save(name)
         return folder

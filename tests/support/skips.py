@@ -12,6 +12,7 @@ import pytest
 ALLOWED = {
     "needs published data": "the data sets are large, and not part of the repository",
     "needs a network namespace": "it takes root, /dev/net/tun and iproute2, which a container may lack",
+    "needs the right to mount": "it takes root, and a container may forbid it",
     "only root may give files away": "CI may run as an ordinary user",
     "SCIPY_ARRAY_API is not set": "scikit-learn's own check of array API inputs, which the estimator does not claim",
     "the Hugging Face hub cannot be reached": "an outage of the hub says nothing about a change",

@@ -15,7 +15,7 @@ from typing import TYPE_CHECKING
 from coe.errors import CannotCertify, Command, GateExceeded, InvalidInput, Problem
 from coe.members.deployment_entry import running_applications
 from coe.project import consent
-from coe.project.folder import locked
+from coe.project.folder import run_as_reader
 from coe.project.history import pinned_histories
 from coe.project.kind import (
     BenchOptions,
@@ -208,10 +208,10 @@ class Classifiers(ProjectKind):
         from coe.scheduler.corrections import reweighted
         from coe.simulator.trial import Trial
 
-        with locked(self.results, "coe simulate"):
-            plan = self.results.plan()
-            table = self.results.predictions()
-            profiles = self.results.profiles()
+        results = self.results
+        plan, table, profiles = run_as_reader(
+            results, "coe simulate", lambda: (results.plan(), results.predictions(), results.profiles())
+        )
 
         rows = table.split("test" if (table.splits == "test").any() else "certification")
         rows = reweighted(rows, self.results.stages.plans.observed_reaches())

@@ -19,6 +19,7 @@ from coe.project.file import ProjectFile
 from coe.project.folder import ProjectFolder
 from coe.project.kind import Load, WhatIf
 from coe.project.project_data import ProjectData
+from coe.project.reading import lock_reader
 from coe.router.audits import with_alert_threshold
 from coe.storage import files
 from coe.types import Audits, Cascade, Front, IntArray, Plan, Pool, Prices, Profiles, Workload
@@ -195,20 +196,41 @@ class ClassifierProject(ProjectFolder):
         """Store what a deployment without the data needs. Invalid settings are reported by whatever uses them."""
         if self._recorded is not None and self._recorded[0] is plan and self._recorded[1] is self.file:
             return
-        self._recorded = plan, self.file
 
         try:
-            files.write(self.cache.path(RECORD_FILE), self._record_of(plan, self._served_audits_of(plan)))
+            self._update_record(self._record_of(plan, self._served_audits_of(plan)))
         except (CoeError, OSError):  # also a read-only folder
             self._delete_record()
+        self._recorded = plan, self.file
 
         with suppress(CoeError):
             store_call_prices(self.stages.plans, plan)
+
+    def _update_record(self, record: DeploymentRecord) -> None:
+        """Store a record. If only its plan's advice is new, neither wait nor fail."""
+        path = self.cache.path(RECORD_FILE)
+        stored = None
+        with suppress(CoeError):
+            stored = files.read(path, DeploymentRecord)
+
+        if stored is None or _without_advice(stored) != _without_advice(record):
+            self.cache.prepare_write(RECORD_FILE)
+            files.write(path, record)
+        elif stored != record and lock_reader(self.cache.folder, waits=False):
+            with suppress(OSError):
+                files.write(path, record)
 
     def _forget_plan(self) -> None:
         self._recorded = None
         self._delete_record()
 
     def _delete_record(self) -> None:
-        with suppress(OSError):
-            self.cache.path(RECORD_FILE).unlink()
+        if self.cache.path(RECORD_FILE).exists():
+            self.cache.prepare_write(RECORD_FILE)
+            with suppress(OSError):
+                self.cache.path(RECORD_FILE).unlink()
+
+
+def _without_advice(record: DeploymentRecord) -> object:
+    plan = record.plan
+    return record.model_dump(mode="json", exclude={"plan"}), plan.inputs, plan.pool, plan.cascade, plan.all_placements

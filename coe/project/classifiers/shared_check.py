@@ -19,20 +19,25 @@ from coe.project.classifiers.shared_results import collect_results, read_results
 from coe.project.history import pin_notice
 from coe.project.kind import Load, WhatIf
 from coe.project.on_cluster import collect, last_served
+from coe.project.reading import lock_reader
 from coe.types.notes import Note, with_code
+
+_BUSY = "Another command is using this project, so the plan ignores what its service has measured since the last check."
 
 
 def check_with_record(project: ClassifierProject, load: Load, what_if: WhatIf, *, is_brief: bool) -> Check:
     """Check a project with all that its service has learned. A record that is out of reach is only a warning."""
-    problems = _exchange_record(project)
+    may_write = lock_reader(project.cache.folder, waits=False)
+    problems = _exchange_record(project) if may_write else [_BUSY]
     notes = list(with_code("release_pinned", [pin_notice(project.cache)]))
 
     if missing_data(project) and has_live_data(project) and load is None and not what_if:
         check = _recorded_check(project)
     else:
-        notes = [*observe_service(project, project.stages), *notes]
+        if may_write:
+            notes = [*observe_service(project, project.stages), *notes]
         check = project.estimate(load=load, what_if=what_if, is_brief=is_brief)
-        if not is_record_open(project) and _add_results(project) and not problems:
+        if may_write and not is_record_open(project) and _add_results(project) and not problems:
             problems = _exchange_record(project)
 
     return replace(check, notes=(*notes, *with_code("record_unreachable", problems), *check.notes))

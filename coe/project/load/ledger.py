@@ -17,6 +17,7 @@ from coe.project.cache import ProjectCache
 from coe.project.load.exports import Series
 from coe.project.load.units import PER_SECOND
 from coe.project.on_cluster import LEDGER, last_served
+from coe.project.reading import lock_reader
 from coe.report.pricing.timeline import is_stand_in
 from coe.report.speeds import is_deviation
 from coe.scheduler.evidence import awaited_before_falling
@@ -95,6 +96,9 @@ def _stored_series(cache: ProjectCache) -> Series | None:
 
 
 def _store_series(cache: ProjectCache, series: Series) -> None:
+    if not lock_reader(cache.folder, waits=False):
+        return
+
     with suppress(OSError):  # the folder may be read-only
         rates_per_s = [None if np.isnan(rate) else rate for rate in series.values.tolist()]
         write_fields(cache.path(PLANNED_SERIES_FILE), {"hours_s": series.times_s.tolist(), "rate_per_s": rates_per_s})

@@ -56,7 +56,7 @@ def stored_placement_sections(cache: ProjectCache, plan_fingerprint: str) -> lis
 
 
 def _store_options(cache: ProjectCache, name: str, plan: Plan, options: list[PlacementOption]) -> None:
-    cache.try_store_text(name, {"plan": plan.fingerprint()}, _OPTIONS.dump_json(options).decode())
+    cache.store_text(name, {"plan": plan.fingerprint()}, _OPTIONS.dump_json(options).decode())
 
 
 def _stored_options(cache: ProjectCache, name: str, plan_fingerprint: str) -> list[PlacementOption]:

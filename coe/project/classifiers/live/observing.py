@@ -67,16 +67,25 @@ def observe_service(project: ProjectFolder, stages: Stages) -> list[Note]:
 
     stored = stored_observations(project.cache)
     if stored is None and (served := last_served(project.cache)) is not None and served.observations:
-        store_observations(project.cache, served.observations)  # The service was deployed from another folder.
+        warnings += _try_to_store(project, served.observations)  # The service was deployed from another folder.
     if not hours:
         return warnings
 
     updated, waiting = _updated(stages, hours)
     if updated != (stored or Observations()) and not _awaits_new_rows(project, stages, hours[-1].plan):
-        store_observations(project.cache, updated)
+        warnings += _try_to_store(project, updated)
 
     awaited = with_code("awaiting_evidence", [waiting, _awaited_load(project)])
     return [*warnings, *_load_warnings(stages, hours), *awaited]
+
+
+def _try_to_store(project: ProjectFolder, observations: Observations) -> list[Note]:
+    try:
+        store_observations(project.cache, observations)
+    except OSError as error:
+        text = f"The ledger's latest measurements cannot be stored ({error.strerror}), so the plan ignores them."
+        return [Note("ledger_unreadable", text)]
+    return []
 
 
 def _updated(stages: Stages, hours: Sequence[ServedTraffic]) -> tuple[Observations, str]:

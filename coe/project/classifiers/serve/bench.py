@@ -11,7 +11,7 @@ from coe.data.dataset import DataSet
 from coe.errors import Command, Unavailable
 from coe.project.classifiers.bills import BENCH
 from coe.project.classifiers.serve.load_test import drive, summarize_failures
-from coe.project.folder import locked
+from coe.project.folder import run_as_reader
 from coe.project.foreground import find_foreground
 from coe.project.on_cluster import SERVED, collect
 from coe.project.quantities import per_second
@@ -51,8 +51,7 @@ def bench(
     if not url:
         raise Unavailable(f"no running service was found; run `{Command('up')}`, or pass --url")
 
-    with locked(project, "coe bench"):  # the service may be updated during the test
-        workload = project.plan().workload
+    workload = run_as_reader(project, "coe bench", project.plan).workload
 
     rate_per_s = workload.rate_per_s if load is None else per_second(load)
     split = "test" if (project.data.splits == "test").any() else "certification"

@@ -32,9 +32,10 @@ from coe.project.classifiers.stages.round_files import StoredRound
 from coe.project.classifiers.stages.served_answers import ServedAnswers
 from coe.project.classifiers.stages.student_choice import StudentChoice
 from coe.project.folder import ProjectFolder, location
+from coe.project.reading import lock_reader
 from coe.students.derived import Float16
 from coe.students.recipe import Recipe, Targets, TrainingSet
-from coe.students.training import GENERATION, load_or_train_students, stored_generations
+from coe.students.training import GENERATION, load_or_train_students, needs_training, stored_generations
 from coe.types import BEST, BoolArray, IntArray, Member, Pool, Probabilities
 from coe.types.notes import Note, with_code
 from coe.types.pool import STUDENTS
@@ -301,6 +302,8 @@ class Distillation:
         for recipe, data_fingerprint in fingerprints.items():
             lacks_original = isinstance(recipe, Float16) and not isinstance(outcomes.get(recipe.original.name), Member)
             if recipe not in newer and not lacks_original:
+                if needs_training(project.folder / project.students_folder, recipe, data_fingerprint):
+                    lock_reader(project.cache.folder)
                 for outcome in load_or_train_students(
                     data, data_fingerprint, [recipe], project.progress, project.students_folder
                 ):

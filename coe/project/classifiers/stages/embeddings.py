@@ -23,6 +23,9 @@ def delete_other_embeddings(project: ProjectFolder, texts: Sequence[str]) -> Non
     data_file = "" if project.file.data is None else project.file.data.file
 
     def delete() -> None:
+        if cache.path(EMBEDDINGS).exists():
+            cache.prepare_write(EMBEDDINGS)
+
         EmbeddingStore(cache.path(EMBEDDINGS)).delete_all_but(texts)
         with suppress(OSError):  # a read-only folder
             cache.make_folder()

@@ -93,6 +93,7 @@ class ErrorBudget:
         on_sample = tuple(attempt for attempt in looks.questions if attempt not in self._rounds.questions)
         all_looks = self._all_looks.beside(Looks(questions=on_sample))
         if all_looks != self._all_looks or not self._cache.path(LOOKS_FILE).exists():
+            self._cache.prepare_write(LOOKS_FILE)
             private_folder(self._cache.folder)
             files.write(self._cache.path(LOOKS_FILE), all_looks)
 
@@ -114,6 +115,7 @@ class ErrorBudget:
         current = UsedSample(
             rows=rows, groups=groups, input_format=self._input_format, attempts=tuple(sorted(attempts))
         )
+        self._cache.prepare_write(SAMPLES_FILE)
         files.write(self._cache.path(SAMPLES_FILE), UsedSamples(samples=(*others, current)))
 
     def _attempts_on_unknown_rows(self) -> set[str]:

@@ -70,7 +70,7 @@ def with_extra_classes(pool: Pool, folder: Path, cache: ProjectCache) -> Pool:
             extra_classes(extended)  # fails if the models name their extra classes differently
             pool = extended
 
-    cache.try_store_text(CLASSES_FILE, inputs, json.dumps(pool.classes))
+    cache.store_text(CLASSES_FILE, inputs, json.dumps(pool.classes))
     return pool
 
 

@@ -99,5 +99,5 @@ def _trained_columns(members: Sequence[Member], folder: Path, cache: ProjectCach
         return [tuple(names) for names in cache.read_json(COLUMNS_FILE)]
 
     columns = [trained_columns(member, folder) for member in members]
-    cache.try_store_text(COLUMNS_FILE, inputs, json.dumps(columns))
+    cache.store_text(COLUMNS_FILE, inputs, json.dumps(columns))
     return columns

@@ -368,7 +368,7 @@ class Predictions:
         return asked_again(member, self._students.pool, self._project.folder, self._students.data, cached)
 
     def _mark_verified(self, member: Member) -> None:
-        self._project.cache.try_store_text(*self._test_record("verified", member), member.name)
+        self._project.cache.store_text(*self._test_record("verified", member), member.name)
 
     def _test_record(self, test: str, member: Member) -> tuple[str, dict[str, str]]:
         """Return the name and the inputs of the cached file that records a test of a model."""
@@ -387,7 +387,7 @@ class Predictions:
             return load_notes(cache.read_json(name))
 
         warnings = list(run())
-        cache.try_store_text(name, inputs, json.dumps(dump_notes(warnings)))
+        cache.store_text(name, inputs, json.dumps(dump_notes(warnings)))
         return warnings
 
     def _discard(self, changed: list[str], cached: PredictionTable, fingerprints: Mapping[str, str]) -> None:

@@ -72,7 +72,7 @@ def _prompt_warnings(project: ProjectFolder, pool: Pool, member: Member) -> list
         runner.inner.load_without_weights()
         warnings = list(with_code("costly_prompt", runner.inner.notes()))
 
-    project.cache.try_store_text(name, inputs, json.dumps(dump_notes(warnings)))
+    project.cache.store_text(name, inputs, json.dumps(dump_notes(warnings)))
     return warnings
 
 
@@ -92,5 +92,5 @@ def _warnings(project: ProjectFolder, pool: Pool, member: Member, x: Batch) -> l
         warnings += with_code("costly_prompt", runner.inner.notes())
     project.progress(step, 1, 1)
 
-    project.cache.try_store_text(name, inputs, json.dumps(dump_notes(warnings)))
+    project.cache.store_text(name, inputs, json.dumps(dump_notes(warnings)))
     return warnings

@@ -60,6 +60,7 @@ def reference_predictions(
     table = _load_valid(project, pool, distinct, inputs)
     new_rows = np.flatnonzero(~np.isin(distinct.items, () if table is None else table.items))
     if len(new_rows):
+        project.cache.prepare_write(REFERENCE_FILE)
         confirm_requests(pool, len(new_rows))
         hub_models.compare_or_warn(project, pool, rows)
 
@@ -77,7 +78,7 @@ def reference_predictions(
     assert table is not None
 
     if is_self_contained(member) and not _is_verified(project.cache, inputs):
-        project.cache.try_store_text(VERIFIED_FILE, _with_packages(inputs), member.name)
+        project.cache.store_text(VERIFIED_FILE, _with_packages(inputs), member.name)
 
     order = np.argsort(table.items)
     positions = order[np.searchsorted(table.items, content, sorter=order)]

@@ -8,7 +8,7 @@ from contextlib import suppress
 
 from coe.errors import CoeError
 from coe.members.deployment_entry import ReplicaSettings, options_of
-from coe.project.cache import ProjectCache, digest
+from coe.project.cache import Fingerprints, ProjectCache, digest
 from coe.storage import files
 from coe.types import Member
 from coe.types.notes import Note
@@ -22,10 +22,16 @@ def read_settings(cache: ProjectCache, member: Member) -> ReplicaSettings | None
 
     name = f"deployments/{digest(member.name)[:16]}-settings.json"
     inputs = {"deployment": digest(options.application, options.replicas_of or options.deployment)}
-    if (settings := _read_from_cluster(member)) is not None:
-        cache.try_store_text(name, inputs, settings.model_dump_json())
-        return settings
+    stored = _read_stored(cache, name, inputs)
 
+    settings = _read_from_cluster(member)
+    if settings is not None and settings != stored:
+        with suppress(OSError, CoeError):  # a read-only folder
+            cache.store_text(name, inputs, settings.model_dump_json())
+    return settings or stored
+
+
+def _read_stored(cache: ProjectCache, name: str, inputs: Fingerprints) -> ReplicaSettings | None:
     with suppress(CoeError):  # a later release may have written the file
         if cache.is_fresh(name, inputs, survives_upgrade=True):
             return files.validated(name, cache.read_json(name), ReplicaSettings)

@@ -89,7 +89,7 @@ class RowOutputs(OutputStore):
         """Keep the reference model's example for `coe check`, which may not call the model again."""
         file = self._project.file
         if file.is_label_free and self._member.name == file.reference and bool(reading) != bool(self.reading()):
-            self._project.cache.try_store_text(*self._reading_record(), reading)
+            self._project.cache.store_text(*self._reading_record(), reading)
 
     def reading(self) -> str:
         """Return the stored example of an output that was read by position, if any."""

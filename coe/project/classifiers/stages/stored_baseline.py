@@ -24,7 +24,7 @@ def store_baseline_inputs(cache: ProjectCache, plan: Plan, request: PlanRequest)
     """Keep the inputs of a plan's baseline, unless they are stored already."""
     key = {"baseline": digest(baseline_key(plan)), "plan": digest(sorted(plan.inputs.items()))}
     if not cache.is_fresh(BASELINE_FILE, key) and (inputs := baseline_inputs(plan, request)) is not None:
-        cache.try_store_text(BASELINE_FILE, key, inputs.model_dump_json(by_alias=True))
+        cache.store_text(BASELINE_FILE, key, inputs.model_dump_json(by_alias=True))
 
 
 def baseline_solver(cache: ProjectCache, served: Plan) -> BaselineSolver:

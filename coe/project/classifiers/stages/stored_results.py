@@ -10,13 +10,12 @@ from __future__ import annotations
 
 import dataclasses
 from collections.abc import Callable, Iterable
-from contextlib import suppress
 from typing import Any, TypeVar
 
-from pydantic import TypeAdapter, ValidationError
+from pydantic import TypeAdapter
 
 from coe.cascade.rules import is_built_in
-from coe.errors import CoeError, Infeasible
+from coe.errors import Infeasible
 from coe.project.cache import ProjectCache
 from coe.project.folder import ProjectFolder, showing
 from coe.scheduler.request import PlanRequest
@@ -44,13 +43,13 @@ def stored_result(cache: ProjectCache, name: str, kind: Any, inputs: object, com
     key = {"values": fingerprint_of(inputs)}
     adapter: TypeAdapter[T] = TypeAdapter(kind)
 
-    if cache.is_fresh(file_name, key):
-        with suppress(CoeError, ValidationError):
-            return adapter.validate_json(files.read_text(cache.path(file_name)))
-
-    result = compute()
-    cache.try_store_text(file_name, key, adapter.dump_json(result, by_alias=True).decode())
-    return result
+    return cache.read_or_compute(
+        file_name,
+        key,
+        compute=compute,
+        read=lambda path: adapter.validate_json(files.read_text(path)),
+        write=lambda path, result: files.write_text(path, adapter.dump_json(result, by_alias=True).decode()),
+    )
 
 
 def stored_advice(
@@ -93,7 +92,7 @@ def unless_known_infeasible(cache: ProjectCache, name: str, request: PlanRequest
     try:
         return compute()
     except Infeasible as error:
-        cache.try_store_text(file_name, key, adapter.dump_json((error.conflict, error.nearest)).decode())
+        cache.store_text(file_name, key, adapter.dump_json((error.conflict, error.nearest)).decode())
         raise
 
 
