@@ -12,6 +12,7 @@ import typer
 
 if TYPE_CHECKING:
     from coe.project.folder import ProjectFolder
+    from coe.types import Offer, Plan
 
 
 def doctor(
@@ -41,17 +42,35 @@ def doctor(
     service = None if project is None else running(project)
     address = address or (os.environ.get("RAY_ADDRESS") if service is None else service.address)
     plan_file = None if project is None else project.cache.path("plan.yaml")
+    plan, machines = (None, []) if project is None else _planned_nodes(project)
+    diagnose = partial(examine, address, plan_file=plan_file, plan=plan, machines=machines)
     if project is None or service is None:
-        print(examine(address, plan_file=plan_file).text)
+        print(diagnose().text)
         _print_if_outdated(project)
         return
     cluster = local_cluster.current()
     logs = f"the logs in {cluster.temp_dir}/*/session_latest/logs/serve" if cluster else "Ray's logs"
     name = partial(served_as, project, service)
-    print(examine(address, url=service.url, logs=logs, served_as=name, plan_file=plan_file).text)
+    print(diagnose(url=service.url, logs=logs, served_as=name).text)
     _print_if_outdated(project)
     if status := kind_of(project).status(service):
         print(status)
+
+
+def _planned_nodes(project: ProjectFolder) -> tuple[Plan | None, list[Offer]]:
+    """Return the plan that was deployed or else checked last, and the instance types that the project names."""
+    from coe.errors import InvalidInput
+    from coe.project.classifiers.deployment_record import RECORD_FILE, DeploymentRecord
+    from coe.project.offers import named_offers
+    from coe.project.on_cluster import last_served
+    from coe.storage import files
+
+    served = last_served(project.cache)
+    try:
+        record = files.read(project.cache.path(RECORD_FILE), DeploymentRecord)
+        return served or record.plan, named_offers(project.file, record.prices)
+    except (InvalidInput, OSError):
+        return served, []
 
 
 def _print_if_outdated(project: ProjectFolder | None) -> None:

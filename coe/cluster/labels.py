@@ -81,8 +81,8 @@ def _in_ray(accelerator: str) -> str:
 
 
 def node_cpus(offer: Offer) -> int:
-    """CPUs that a node of that offer declares to Ray: its vcpus, rounded down, at least one."""
-    return max(1, int(offer.vcpus))
+    """CPUs that a node of that offer declares to Ray."""
+    return offer.declared_cpus
 
 
 def replica_options(offer: Offer, share: float) -> dict[str, Any]:

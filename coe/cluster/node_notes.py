@@ -2,15 +2,47 @@
 
 from __future__ import annotations
 
-from collections.abc import Iterator
+from collections.abc import Callable, Iterator
 
 from coe.cluster.autoscaler import NO_AUTOSCALER
 from coe.cluster.gpu_nodes import start_commands
 from coe.cluster.labels import ACCELERATOR_LABEL, NODE_TYPE_LABEL
-from coe.cluster.nodes import Matching, Node, lists_nodes, required_labels
+from coe.cluster.nodes import Matching, Node, lists_nodes, relative_size, required_labels
+from coe.cluster.small_nodes import memory_warnings, obstacles
 from coe.cost.machines import HERE, name_of
+from coe.cost.pods import describe_price
+from coe.errors import Unavailable
 from coe.router.scaling import node_bounds
 from coe.types import Offer
+
+ENLARGE_NODES = "give the nodes more resources, add nodes, or lower `promise.load`"
+
+
+def check_nodes(matching: Matching, notify: Callable[[str], None], *, waits: bool, remedy: str = "") -> None:
+    """Describe how a plan matches the nodes.
+
+    Args:
+        matching: The plan and its nodes.
+        notify: Receives the notes.
+        waits: Whether replicas may wait for nodes.
+        remedy: The advice for missing nodes.
+
+    Raises:
+        Unavailable: Nodes are missing or too small, and replicas may not wait.
+    """
+    if matching.missing() and not waits:
+        raise Unavailable(f"{shortage(matching)} {remedy}".rstrip())
+    if matching.missing():
+        notify(waiting_note(matching))
+
+    if reasons := "; ".join(obstacles(matching)):
+        problem = f"the Ray cluster's nodes are too small: {reasons}. To fix this, {ENLARGE_NODES}."
+        if not waits and matching.scaling is None:  # an autoscaled service starts with fewer replicas
+            raise Unavailable(problem)
+        notify(f"warning: {problem}")
+
+    for note in assumptions(matching):
+        notify(note)
 
 
 def assumptions(matching: Matching) -> Iterator[str]:
@@ -18,12 +50,14 @@ def assumptions(matching: Matching) -> Iterator[str]:
     if any(HERE in (offer.node_type, offer.part_of) for offer in matching.plan.offers):
         return  # the price is that of this machine, however Ray divides it
     yield from _autoscaling_notes(matching)
+    yield from memory_warnings(matching)
+    yield from _size_notes(matching)
 
     parts = []
     for node_type, own in matching.nodes.items():
         offer = matching.plan.offer(node_type)
         for hardware in dict.fromkeys(node.hardware for node in own if not node.node_type):
-            parts.append(f"{hardware} as {node_type} (${offer.usd_per_hour:.4g} per hour)")
+            parts.append(f"{hardware} as {describe_price(offer)}")
     if parts:
         yield (
             f"Ray does not report instance types, so nodes are priced by their hardware: {'; '.join(parts)}. "
@@ -35,6 +69,20 @@ def assumptions(matching: Matching) -> Iterator[str]:
             "need that node. To include it, add its instance type to `machines` in coe.yaml, and deploy the project "
             "again."
         )
+
+
+def _size_notes(matching: Matching) -> Iterator[str]:
+    """Yield how nodes are billed that are only a part of their machine."""
+    for node_type, nodes in matching.nodes.items():
+        offer = matching.plan.offer(node_type)
+        if others := dict.fromkeys(node.hardware for node in nodes if relative_size(node, offer) != 1):
+            yield (
+                f"The plan was not made for nodes with {', or '.join(others)}. Their shares are added up, and billed "
+                f"as whole nodes of {node_type}. A deployment with the project's data plans for their size, if the "
+                "load fits on them."
+            )
+        elif offer.machine_share < 1:
+            yield f"Each {node_type} costs {describe_price(offer)}. The rest of that machine is not included."
 
 
 def _autoscaling_notes(matching: Matching) -> Iterator[str]:
@@ -104,7 +152,8 @@ def _needed_label(matching: Matching, node_type: str) -> str:
     """Return what a new node needs to run the replicas of a node type, such as ``label KEY=VALUE``."""
     selector = matching.selector(node_type)
     if lists_nodes(selector):
-        return f"label {NODE_TYPE_LABEL}={node_type} on all nodes of this type, followed by a new deployment"
+        machine_type = matching.plan.offer(node_type).machine_type
+        return f"label {NODE_TYPE_LABEL}={machine_type} on all nodes of this type, followed by a new deployment"
 
     labels = required_labels(selector)
     return f"label {labels}" if labels else "no GPU"
@@ -115,8 +164,9 @@ def _why_unused(matching: Matching, node: Node) -> str:
     if node.node_type:
         return node.node_type
     if len(names) > 1:
-        return f"{node.hardware}, which could be {' or '.join(names)}: keep only the correct one under `machines`"
-    if node.gpus and not node.accelerator:
+        remedy = f"start it with --labels {NODE_TYPE_LABEL}=TYPE, or remove the types that you lack from `machines`"
+        return f"{node.hardware}, which could be {' or '.join(names)}: {remedy}"
+    if node.gpus and not (node.gpu_model or node.accelerator):
         return f"{node.hardware}: start it with --labels {ACCELERATOR_LABEL}=TYPE"
     return f"{node.hardware}, {f'identified as {names[0]}' if names else 'which matches nothing under `machines`'}"
 

@@ -1,8 +1,8 @@
 """The nodes of a Ray cluster, matched with the instance types of a plan.
 
-A node with the label `coe.dev/node-type` has that type. Any other node is identified by what Ray reports: its GPU type,
-and its numbers of GPUs and CPUs. A node that could be either of two instance types is not used, since its price would
-be a guess. `coe.cluster.node_notes` explains the result to the user.
+A node with the label `coe.dev/node-type` runs on that instance type. Any other node is identified by its GPU model, and
+by the GPUs and CPUs that it declares, which may be only a part of its machine's. A node that could be on either of two
+instance types is not used, since its price would be a guess. `coe.cluster.node_notes` explains the result to the user.
 """
 
 from __future__ import annotations
@@ -17,11 +17,12 @@ from coe.cluster.labels import (
     NODE_TYPE_LABEL,
     accelerator_resource,
     label_value,
-    node_cpus,
     whole_node_options,
 )
 from coe.cost import accelerators
 from coe.cost.machines import HERE, name_of
+from coe.cost.mig import mig_profile
+from coe.cost.pods import is_divisible, machine_share, machine_size
 from coe.router.scaling import deployed_placements, replica_bounds
 from coe.types import Offer, Plan, Scaling
 
@@ -61,6 +62,8 @@ class Node:
     resources: Mapping[str, float]
     reserved_cpus: float = 0.0
     """The CPUs that other applications have reserved."""
+    reported_gpu: str = ""
+    """The GPU model that its driver reports, if `coe.serving.inventory` has asked."""
 
     @property
     def node_type(self) -> str:
@@ -70,9 +73,27 @@ class Node:
     @property
     def accelerator(self) -> str:
         """Its GPU type, from Ray's label or Ray's resource; empty where it states none."""
+        return self.labels.get(ACCELERATOR_LABEL) or next(iter(self.accelerator_resources), "")
+
+    @property
+    def gpu_model(self) -> str:
+        """Its exact GPU model, from its driver or from a resource such as ``accelerator_type:A100-80G``; else empty."""
+        if self.reported_gpu:
+            return self.reported_gpu
+
+        listed = (accelerators.find(name) for name in self.accelerator_resources if name != self.accelerator)
+        return next((gpu.name for gpu in listed if gpu and accelerators.is_called(gpu.name, self.accelerator)), "")
+
+    @property
+    def accelerator_resources(self) -> list[str]:
+        """The GPU types in its resources."""
         prefix = accelerator_resource("")
-        declared = (name.removeprefix(prefix) for name in self.resources if name.startswith(prefix))
-        return self.labels.get(ACCELERATOR_LABEL) or next(declared, "")
+        return sorted(name.removeprefix(prefix) for name in self.resources if name.startswith(prefix))
+
+    @property
+    def memory_gib(self) -> float:
+        """The memory that it declares to Ray. KubeRay declares the pod's limit."""
+        return self.resources.get("memory", 0.0) / 2**30
 
     @property
     def gpus(self) -> int:
@@ -97,7 +118,7 @@ class Node:
     @property
     def hardware(self) -> str:
         """``1 T4 and 4 CPUs``."""
-        gpus = f"{self.gpus} {self.accelerator or 'GPU of unknown type'}" if self.gpus else "no GPU"
+        gpus = f"{self.gpus} {self.gpu_model or self.accelerator or 'GPU of unknown type'}" if self.gpus else "no GPU"
         return f"{gpus} and {self.cpus} CPU{'' if self.cpus == 1 else 's'}"
 
 
@@ -120,29 +141,70 @@ def is_selected(labels: Mapping[str, str], selector: Mapping[str, str]) -> bool:
 
 
 def possible_offers(node: Node, offers: Sequence[Offer], router_type: str = "") -> list[Offer]:
-    """Return the instance types that a node may have. There are several if Ray's facts do not tell them apart."""
+    """Return the offers that describe a node or its machine best. There are several if nothing tells them apart."""
     if node.node_type:
-        return [offer for offer in offers if offer.node_type == node.node_type]
-    found = [offer for offer in offers if _fits(node, offer)]
+        candidates = [offer for offer in offers if node.node_type in (offer.machine_type, offer.node_type)]
+    else:
+        candidates = [offer for offer in offers if _can_host(offer, node)]
+
     is_spot = node.labels.get(MARKET_LABEL) == "spot"
     preferences: list[Callable[[Offer], bool]] = [
-        lambda offer: node_cpus(offer) == node.cpus,
+        lambda offer: bool(node.gpu_model) and accelerators.is_same(offer.accelerator, node.gpu_model),
+        lambda offer: _size(offer) == (node.gpus, node.cpus),
+        lambda offer: machine_size(offer)[1] >= node.cpus,
+        lambda offer: is_divisible(offer) and _size(offer) == declared_size(node, offer),
+        lambda offer: offer.accelerators_per_node == node.gpus,
         lambda offer: MARKET_LABEL in node.labels and (offer.market == "spot") == is_spot,
         lambda offer: offer.node_type == router_type if node.is_head else not offer.for_routers,
     ]
     for is_preferred in preferences:
-        found = [offer for offer in found if is_preferred(offer)] or found
-    return found
+        candidates = [offer for offer in candidates if is_preferred(offer)] or candidates
+    return candidates
 
 
-def _fits(node: Node, offer: Offer) -> bool:
+def _size(offer: Offer) -> tuple[int, int]:
+    return offer.accelerators_per_node, offer.declared_cpus
+
+
+def _can_host(offer: Offer, node: Node) -> bool:
+    """Return whether a node without our label can be an offer's machine, or a pod on it."""
     if offer.node_type == HERE and node.is_head:
         return True  # even if the plan does not use its GPUs
-    if node.gpus != offer.accelerators_per_node:
-        return False
+
+    gpus, vcpus = machine_size(offer)
+    min_gpus, min_cpus = (1, 1) if is_divisible(offer) else (gpus, vcpus)
     if node.gpus:
-        return bool(node.accelerator) and accelerators.is_called(offer.accelerator, node.accelerator)
-    return node.is_head or offer.for_routers or node.cpus >= node_cpus(offer)  # a head often declares no CPUs
+        return min_gpus <= node.gpus <= gpus and _has_gpu_of(node, offer)
+    return not gpus and (node.is_head or offer.for_routers or node.cpus >= min_cpus)  # a head often declares no CPUs
+
+
+def _has_gpu_of(node: Node, offer: Offer) -> bool:
+    model = node.gpu_model
+    if model and accelerators.is_same(offer.accelerator, model):
+        return True
+    if not node.accelerator or not accelerators.is_called(offer.accelerator, node.accelerator):
+        return False
+    if not model or not offer.is_in_cloud:
+        return True  # users name their own GPUs as they like
+
+    # The model overrules a label that merely shortens it. Any other label is the operator's, as on a logical GPU.
+    is_known = accelerators.find(model) is not None or mig_profile(model) is not None
+    return not (is_known and accelerators.is_called(model, node.accelerator))
+
+
+def declared_size(node: Node, offer: Offer) -> tuple[int, int]:
+    """Return the GPUs and CPUs that a node has of an offer's machine. Declaring more than exist adds nothing."""
+    gpus, vcpus = machine_size(offer)
+    states_size = node.gpus if gpus else node.cpus or node.is_head
+    return (min(node.gpus, gpus), min(node.cpus, vcpus)) if states_size and is_divisible(offer) else (gpus, vcpus)
+
+
+def relative_size(node: Node, offer: Offer) -> float:
+    """Return a node's price as a multiple of an offer's, which is on the same instance type."""
+    size = declared_size(node, offer)
+    if size == _size(offer):
+        return 1.0
+    return machine_share(offer, *size) / offer.machine_share
 
 
 def replica_cpus(plan: Plan, node_types: Iterable[str], scaling: Scaling | None = None) -> float:
@@ -208,7 +270,8 @@ class AnyNode:
 class Matching:
     """The nodes of a cluster on which each node type of a plan runs.
 
-    Nodes without the label `coe.dev/node-type` are used only where those with it are not enough.
+    Nodes without the label `coe.dev/node-type` are used only if those with it are not enough. Of these, nodes of
+    another size than planned come last.
     """
 
     def __init__(
@@ -242,7 +305,9 @@ class Matching:
         for wanted in plan.nodes:
             own = [n for n in nodes if [offer.node_type for offer in self.possible_offers[n.id]] == [wanted.node_type]]
             labelled = [node for node in own if node.node_type]
-            self.nodes[wanted.node_type] = labelled if len(labelled) >= wanted.count else own
+            as_planned = [n for n in own if n.node_type or relative_size(n, plan.offer(wanted.node_type)) == 1]
+            enough = (group for group in (labelled, as_planned) if len(group) >= wanted.count)
+            self.nodes[wanted.node_type] = next(enough, own)
 
     def missing(self) -> dict[str, int]:
         """Return the number of nodes that the plan needs beyond those that the cluster has or can add, by type."""
@@ -264,8 +329,8 @@ class Matching:
         if all(node.node_type for node in own) and (
             own or not self.all_nodes or any(n.node_type for n in self.all_nodes)
         ):
-            return {NODE_TYPE_LABEL: label_value(node_type)}
-        if offer.accelerators_per_node:
+            selector = _label_selector(offer)
+        elif offer.accelerators_per_node:
             named = {node.accelerator for node in own} or {
                 accelerators.ray_type(offer.accelerator) or offer.accelerator
             }
@@ -287,7 +352,7 @@ class Matching:
 
         if offer.accelerators_per_node and is_unique and is_unlabeled:
             return {ACCELERATOR_LABEL: _one_of([accelerators.ray_type(offer.accelerator) or offer.accelerator])}
-        return {NODE_TYPE_LABEL: label_value(offer.node_type)}
+        return _label_selector(offer)
 
     def includes_head(self, node_type: str) -> bool:
         """Return whether the head is one of a node type's nodes."""
@@ -311,8 +376,7 @@ class Matching:
         node_type, own = self.plan.router.node_type, self.router_nodes(routers)
         options = whole_node_options(self.plan.offer(node_type))
         options["label_selector"] = self.selector(node_type)
-        limited = [node for node in own if not node.node_type or node.reserved_cpus]
-        options["num_cpus"] = min([options["num_cpus"], *(node.free_cpus for node in limited)])
+        options["num_cpus"] = min([options["num_cpus"], *(node.free_cpus for node in own)])
         return options if own == self.nodes[node_type] else options | {"resources": {HEAD: 0.001}}
 
     def _shared_router_options(self, routers: int, scaling: Scaling | None) -> Options:
@@ -342,7 +406,7 @@ class Matching:
         """Return the entries of `machines` for the project's instance types that the cluster's nodes have."""
         offers = [offer for offer in map(self.offer_of, self.all_nodes) if offer is not None and not offer.for_routers]
         return list(
-            dict.fromkeys(name_of(offer) if offer.provider else offer.part_of or offer.node_type for offer in offers)
+            dict.fromkeys(name_of(offer) if offer.provider else offer.part_of or offer.machine_type for offer in offers)
         )
 
 
@@ -355,6 +419,12 @@ def required_labels(selector: Mapping[str, str]) -> str:
 def lists_nodes(selector: Selector) -> bool:
     """Return whether a selector accepts only certain node IDs, and so no new node."""
     return NODE_ID_LABEL in selector and not selector[NODE_ID_LABEL].startswith("!")
+
+
+def _label_selector(offer: Offer) -> Selector:
+    """Select nodes by our label. On a pod, it names the machine, unless the pod comes from generated files."""
+    values = {label_value(offer.machine_type), label_value(offer.node_type)}
+    return {NODE_TYPE_LABEL: _one_of(values) if len(values) > 1 else offer.node_type}
 
 
 def _one_of(values: Iterable[str]) -> str:

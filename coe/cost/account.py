@@ -70,7 +70,7 @@ class Account:
     def _charges_usd_per_hour(self, offer: Offer) -> float:
         listed = LIST_USD_PER_HOUR.get(_cloud(offer), {}) if offer.is_in_cloud else {}
         own = {kind: usd / HOURS_PER_MONTH for kind, usd in self.usd_per_month.items()}
-        return sum(own.get(kind, listed.get(kind, 0.0)) for kind in PER_NODE)
+        return offer.machine_share * sum(own.get(kind, listed.get(kind, 0.0)) for kind in PER_NODE)
 
     def _quotas_of(self, offer: Offer) -> tuple[FamilyQuota, ...]:
         cloud = _cloud(offer)

@@ -46,8 +46,9 @@ def invoice_exemption(before: FleetCost, after: FleetCost, max_increase: float) 
 
 def _charges_usd_per_hour(fleet: FleetCost, current: FleetCost) -> float:
     """Price a fleet's disks and addresses as the current one does. Plans up to 0.8.0 lack the user's own prices."""
-    prices = {(offer.provider, offer.paid, offer.part_of): offer.charges_usd_per_hour for offer, _ in current.nodes}
-    return sum(
-        count * prices.get((offer.provider, offer.paid, offer.part_of), offer.charges_usd_per_hour)
-        for offer, count in fleet.nodes
-    )
+
+    def kind(offer: Offer) -> tuple[object, ...]:
+        return offer.provider, offer.paid, offer.part_of, offer.machine_share
+
+    prices = {kind(offer): offer.charges_usd_per_hour for offer, _ in current.nodes}
+    return sum(count * prices.get(kind(offer), offer.charges_usd_per_hour) for offer, count in fleet.nodes)

@@ -61,7 +61,7 @@ def matches(offer: Offer, pattern: str) -> bool:
     if wanted == canonical_name(offer.provider):
         return True
 
-    name = f"{offer.provider}/{offer.node_type}" if "/" in wanted else offer.node_type
+    name = f"{offer.provider}/{offer.machine_type}" if "/" in wanted else offer.machine_type
     return fnmatchcase(canonical_name(name), wanted)
 
 

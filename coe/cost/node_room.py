@@ -39,10 +39,13 @@ def system_gib(offer: Offer) -> float:
     """Return the memory that a node's kernel and system services keep from Ray.
 
     On the clouds it follows the rules of their Kubernetes services, so that one plan holds for all cluster files.
+    Those reserves are outside a pod, which only has Ray's own processes.
     """
     if offer.market == "simulated":
         return 0.0
-    return _reserve_gib((offer.provider or "").lower(), offer.vcpus, offer.memory_gib)
+
+    provider = "" if offer.pod else (offer.provider or "").lower()
+    return _reserve_gib(provider, offer.vcpus, offer.memory_gib)
 
 
 @lru_cache(maxsize=4096)

@@ -26,7 +26,7 @@ from coe.types import Offer
 REQUIRED_KEYS = ("vcpus", "memory_gib", "usd_per_hour")
 SINGLE_TYPE_KEYS = ("accelerator", "accelerators_per_node", "accelerator_memory_gib")
 GPU_KEYS = (*SINGLE_TYPE_KEYS, "accelerators")
-DERIVED_KEYS = ("is_priced_by_analogy", "family_quotas", "own_charges_usd_per_hour")
+DERIVED_KEYS = ("is_priced_by_analogy", "family_quotas", "own_charges_usd_per_hour", "pod")
 """The fields of an offer that `coe` fills in, and that an entry of `machines` cannot set."""
 _SYNONYMS = {
     "vcpus": ("cpu", "cpus", "num_cpus", "cores"),

@@ -73,4 +73,4 @@ def _aws_bandwidths() -> Mapping[str, Mapping[str, float]]:
 
 def name_of(offer: Offer) -> str:
     """The name of an offer in ``machines``, such as aws/g6.xlarge."""
-    return f"{(offer.provider or '').lower()}/{offer.node_type}"
+    return f"{(offer.provider or '').lower()}/{offer.machine_type}"

@@ -31,7 +31,7 @@ from coe.cluster.versions import RELEASE_ENV as RELEASE_ENV
 from coe.deploy.proxy_health import recover_from_failed_start
 from coe.serving.scaling_policy import ROUTER
 from coe.utils import private_api
-from coe.utils.capabilities import uses_private_apis
+from coe.utils.capabilities import require_working_serve, uses_private_apis
 from coe.utils.private_api import BuiltApplication, running_deployment, serve_controller
 
 GATEWAY = "gateway"
@@ -142,6 +142,7 @@ def start_serve(config: Mapping[str, Any]) -> None:
 
     Raises `Unavailable` if its proxy does not start.
     """
+    require_working_serve()
     checked = ServeDeploySchema.model_validate(config)
     with quiet():
         try:

@@ -26,14 +26,8 @@ def places_for(args: CascadeArgs) -> Matching:
 
 
 def check_nodes(matching: Matching, notify: Callable[[str], None], *, waits: bool) -> None:
-    """Describe how a saved plan matches the nodes. Raise `Unavailable` if some are missing, unless replicas wait."""
-    if matching.missing():
-        if not waits:
-            raise Unavailable(node_notes.shortage(matching))
-        notify(node_notes.waiting_note(matching))
-
-    for note in node_notes.assumptions(matching):
-        notify(note)
+    """Describe how a saved plan matches the nodes. Raise `Unavailable` if they cannot run it, unless replicas wait."""
+    node_notes.check_nodes(matching, notify, waits=waits)
 
 
 @dataclass(frozen=True)

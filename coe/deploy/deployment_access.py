@@ -22,6 +22,7 @@ from coe.errors import CoeError, Unavailable, model_location
 from coe.members.deployment_entry import ReplicaSettings, running_applications
 from coe.members.runners.deployment_runner import Connection, DeploymentRunner
 from coe.types import Member, Plan
+from coe.utils.capabilities import require_working_serve
 from coe.utils.private_api import forget_serve_client, stop_long_polls
 
 TIMEOUT_S = 300.0
@@ -126,6 +127,7 @@ def _private_ray() -> Iterator[None]:
 @contextmanager
 def _trial_application(runner: DeploymentRunner, name: str, *, is_private: bool) -> Iterator[None]:
     """Run a bound deployment. If that starts Ray Serve, it ends with it, so that the user can still configure it."""
+    require_working_serve()
     before = serve.status()
     starts_serve = not before.applications and not before.proxies
     if starts_serve:

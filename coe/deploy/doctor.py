@@ -10,7 +10,7 @@ import os
 import platform
 import shlex
 from collections import Counter
-from collections.abc import Callable, Iterator, Mapping
+from collections.abc import Callable, Iterator, Mapping, Sequence
 from contextlib import suppress
 from importlib import metadata
 from pathlib import Path
@@ -19,8 +19,13 @@ from typing import Any, Literal
 import ray
 
 from coe.cluster.autoscaler import read_autoscaler
-from coe.cluster.labels import ACCELERATOR_LABEL, CPU_SHARE_ENV, NODE_TYPE_LABEL, SERVE_ENV
+from coe.cluster.labels import ACCELERATOR_LABEL, CPU_SHARE_ENV, SERVE_ENV
+from coe.cluster.node_notes import ENLARGE_NODES
+from coe.cluster.node_types import declared_offer
+from coe.cluster.nodes import Matching, Node
 from coe.cluster.pending import next_step
+from coe.cluster.small_nodes import memory_warnings, obstacles
+from coe.cost.pods import describe_price, is_divisible
 from coe.deploy import gpu_check
 from coe.deploy.applications import applications
 from coe.deploy.connection import connected
@@ -32,15 +37,16 @@ from coe.deploy.proxy_files import proxy_fallback
 from coe.deploy.service import Rollout, ask, head, json_object, rollout
 from coe.errors import Command, InvalidInput
 from coe.members.devices.local_hardware import cpu_name, listed_gpus
+from coe.serving.inventory import read_nodes
 from coe.storage import files
-from coe.types import FrozenModel, Plan
+from coe.types import FrozenModel, Offer, Plan
 from coe.types.base import significant
 from coe.types.load_limits import LoadLimit, load_limits
 from coe.utils import capabilities
 from coe.utils.release import release_id
 from coe.web.open_files import PROXY_DEFAULT, PROXY_ENV
 
-REQUIRED = ("ray", "uvicorn", "numpy", "scipy", "pydantic")
+REQUIRED = ("ray", "uvicorn", "numpy", "scipy", "pydantic", "protobuf")
 EXTRAS = ("torch", "safetensors", "scikit-learn")
 """Optional packages that some kinds of models need."""
 
@@ -85,6 +91,10 @@ class NodeReport(FrozenModel):
     """Whether systemd, Kubernetes or supervisord has started Ray there, as far as is known."""
     tried: tuple[GpuReport, ...] = ()
     """Its GPUs, each after one operation; none where they are simulated."""
+    gpu_model: str = ""
+    """The exact model of an unlabeled node's GPUs, if it is known."""
+    priced_as: str = ""
+    """Its share of its instance type and its price, if the project's plan has that type."""
 
 
 class DoctorReport(FrozenModel):
@@ -131,9 +141,10 @@ def _listed(versions: dict[str, str]) -> str:
 
 def _node_line(node: NodeReport) -> str:
     name = node.node_type or f"unlabeled ({node.address})"
-    accelerators = f", {node.gpus:g} × {', '.join(node.accelerators) or 'GPU'}" if node.gpus else ""
+    accelerators = f", {node.gpus:g} × {node.gpu_model or ', '.join(node.accelerators) or 'GPU'}" if node.gpus else ""
     simulated = f", simulated by {node.cpu_share} of a core each" if node.cpu_share and node.gpus else ""
-    return f"{name}: {node.cpus:g} CPUs{accelerators}{simulated}{' (head)' if node.is_head else ''}"
+    price = f", priced as {node.priced_as}" if node.priced_as else ""
+    return f"{name}: {node.cpus:g} CPUs{accelerators}{simulated}{' (head)' if node.is_head else ''}{price}"
 
 
 def examine(
@@ -143,12 +154,15 @@ def examine(
     logs: str = "Ray's logs",
     served_as: Callable[[], str] = lambda: "",
     plan_file: Path | None = None,
+    plan: Plan | None = None,
+    machines: Sequence[Offer] = (),
 ) -> DoctorReport:
     """Look at this machine and, where `address` is given, at every node of the Ray cluster there.
 
     url: a service on that cluster, to look at as well. logs: the place of its logs, for remedies. served_as: finds the name of
     its application there, if it is served. plan_file: has the plan whose next limit is told, unless one is served on its own
-    machines. Raises `Unavailable` where no cluster answers at `address`.
+    machines. plan: is matched to the nodes, which may also be of the types in `machines`.
+    Raises `Unavailable` where no cluster answers at `address`.
     """
     versions = _versions()
     nodes: tuple[NodeReport, ...] = ()
@@ -156,7 +170,9 @@ def examine(
     limit = None
     if address is not None:
         with connected(address):
-            nodes = _nodes()
+            live = read_nodes()
+            matching = None if plan is None else Matching(plan, live, machines)
+            nodes = _nodes(live, matching)
             if url is not None and not (name := served_as()):
                 state = f"{url}, gone"
                 text = f"the cluster no longer serves this project, which `coe up` started at {url}"
@@ -174,6 +190,7 @@ def examine(
                 found += [*_findings_of_dashboard(view, logs, limit), *_pending_replicas(name, view)]
         found += _findings_there(nodes, versions, is_serving=url is not None)
         found += _unsupervised_sites(plan_file, nodes)
+        found += () if matching is None else _small_nodes(matching)
     gpus = tried_gpus(len(listed_gpus())) if address is None else ()
     found += _gpu_findings("this machine", gpus)
     return DoctorReport(
@@ -207,6 +224,13 @@ def _unsupervised_sites(plan_file: Path | None, nodes: tuple[NodeReport, ...]) -
             yield Finding(level="hint", text=text, remedy=SUPERVISE)
 
 
+def _small_nodes(matching: Matching) -> Iterator[Finding]:
+    """Yield a finding for each node type that declares less than the plan's replicas need."""
+    for text in (*obstacles(matching), *memory_warnings(matching)):
+        remedy = f"a deployment with the project's data places the models again; if they do not fit, {ENLARGE_NODES}"
+        yield Finding(level="hint", text=text.removesuffix("."), remedy=remedy)
+
+
 def _planned_limit(path: Path | None) -> str:
     with suppress(InvalidInput, OSError):
         if path is not None:
@@ -231,6 +255,7 @@ def _versions() -> dict[str, str]:
 def _findings_here(versions: dict[str, str]) -> list[Finding]:
     missing = [package for package in EXTRAS if versions[package] == "missing"]
     return [
+        *_protobuf_conflict("this machine", versions),
         *_untested_versions("this machine", versions),
         *_missing_capabilities(versions["ray"]),
         *_left_token(versions["ray"]),
@@ -251,6 +276,11 @@ def _untested_versions(where: str, versions: Mapping[str, str]) -> Iterator[Find
         loss = capabilities.PUBLIC_API_LOSSES[package]
         text = f"{package} {version} on {where} is untested, so coe uses public APIs: {loss}"
         yield Finding(level="hint", text=text, remedy=capabilities.private_api_remedy(package))
+
+
+def _protobuf_conflict(where: str, versions: Mapping[str, str]) -> Iterator[Finding]:
+    if conflict := capabilities.protobuf_conflict(versions.get("ray", ""), versions.get("protobuf", "")):
+        yield Finding(level="problem", text=f"{conflict} on {where}", remedy=capabilities.PROTOBUF_REMEDY)
 
 
 def _missing_capabilities(ray_version: str) -> Iterator[Finding]:
@@ -346,12 +376,13 @@ def _pending_replicas(application: str, view: Mapping[str, Any]) -> list[Finding
 # --- The cluster ------------------------------------------------------------------------------------------------------
 
 
-def _nodes() -> tuple[NodeReport, ...]:
+def _nodes(alive: Sequence[Node], matching: Matching | None) -> tuple[NodeReport, ...]:
     """Every living node, with the environment that a task finds there."""
-    alive = [node for node in ray.nodes() if node["Alive"]]
-    tasks = [_task_on(node["NodeID"], look_around) for node in alive]
+    tasks = [_task_on(node.id, look_around) for node in alive]
     ray.wait(tasks, num_returns=len(tasks), timeout=TASK_TIMEOUT_S)
-    found = {node["NodeID"]: _node(node, _result(task)) for node, task in zip(alive, tasks, strict=True)}
+    found = {
+        node.id: _node(node, _result(task), _price(node, matching)) for node, task in zip(alive, tasks, strict=True)
+    }
     real = {key: math.ceil(n.gpus) for key, n in found.items() if n.gpus and n.versions and n.cpu_share is None}
     trials = {key: _task_on(key, tried_gpus, count) for key, count in real.items()}
     if trials:
@@ -382,18 +413,25 @@ def _result(task: Any) -> Any:
         return None
 
 
-def _node(node: dict[str, Any], seen: tuple[dict[str, str], dict[str, str]] | None) -> NodeReport:
-    resources = node["Resources"]
-    prefix = "accelerator_type:"
-    declared = {name.removeprefix(prefix) for name in resources if name.startswith(prefix)}
+def _price(node: Node, matching: Matching | None) -> str:
+    """Return what a node pays of its instance type; empty if that is unknown, or is no real machine."""
+    offer = None if matching is None else matching.offer_of(node)
+    if matching is None or offer is None or not is_divisible(offer):
+        return ""
+    return describe_price(declared_offer(matching, node, offer))
+
+
+def _node(node: Node, seen: tuple[dict[str, str], dict[str, str]] | None, priced_as: str = "") -> NodeReport:
     versions, environment = seen if seen is not None else ({}, dict.fromkeys(SERVE_ENV, ""))
     return NodeReport(
-        node_type=node["Labels"].get(NODE_TYPE_LABEL, ""),
-        address=node["NodeManagerAddress"],
-        is_head="node:__internal_head__" in resources,
-        cpus=resources.get("CPU", 0),
-        gpus=resources.get("GPU", 0),
-        accelerators=tuple(sorted(declared | {node["Labels"].get(ACCELERATOR_LABEL, "")} - {""})),
+        node_type=node.node_type,
+        address=node.address,
+        is_head=node.is_head,
+        cpus=node.cpus,
+        gpus=node.gpus,
+        accelerators=tuple(sorted({node.accelerator, *node.accelerator_resources} - {""})),
+        gpu_model=node.gpu_model,
+        priced_as=priced_as,
         cpu_share=environment.get(CPU_SHARE_ENV),
         versions=versions,
         missing_settings=tuple(name for name in SERVE_ENV if name not in environment),
@@ -405,7 +443,7 @@ def _node(node: dict[str, Any], seen: tuple[dict[str, str], dict[str, str]] | No
 def _findings_there(nodes: tuple[NodeReport, ...], here: dict[str, str], *, is_serving: bool = False) -> list[Finding]:
     """Problems of the cluster, each once, with the nodes that have it. is_serving: a service runs there, so it has its nodes."""
     found = []
-    if unknown := [n for n in nodes if n.gpus and not n.accelerators and not n.node_type]:
+    if unknown := [n for n in nodes if n.gpus and not (n.gpu_model or n.accelerators or n.node_type)]:
         text = f"{_which(unknown)} with GPUs of an unknown type, so no model is placed there"
         found.append(Finding(level="problem", text=text, remedy=f"ray start --labels {ACCELERATOR_LABEL}=T4"))
     found += dict.fromkeys(each for n in nodes for each in _gpu_findings(n.node_type or n.address, n.tried))
@@ -428,6 +466,8 @@ def _findings_there(nodes: tuple[NodeReport, ...], here: dict[str, str], *, is_s
             text = f"{_which(other)} with {package} {there}, while this machine has {here[package]}"
             found.append(Finding(level="problem", text=text, remedy="install the same version everywhere"))
     found += _untested_on_nodes(nodes, here)
+    other_protobuf = [n for n in nodes if n.versions.get("protobuf") != here.get("protobuf")]
+    found += dict.fromkeys(f for n in other_protobuf for f in _protobuf_conflict(n.node_type or n.address, n.versions))
     if nodes and not is_serving and not any(n.cpus or n.gpus for n in nodes):
         text = "no node of the cluster offers CPUs or GPUs to run models on"
         found.append(Finding(level="problem", text=text, remedy="add a node, or start Ray without --num-cpus=0"))

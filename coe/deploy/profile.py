@@ -33,7 +33,7 @@ from coe.cluster.labels import (
     replica_options,
     simulated_device,
 )
-from coe.cluster.nodes import NODE_ID_LABEL, Selector, living, possible_offers
+from coe.cluster.nodes import NODE_ID_LABEL, Selector, possible_offers
 from coe.cost import accelerators
 from coe.cost.estimate import LARGE_BATCH_SIZES, MIN_BATCH_GAIN
 from coe.cost.fees import hosted_model
@@ -50,6 +50,7 @@ from coe.profiling.measure import MIN_RUNS, forget_caches, measure
 from coe.profiling.quote import refuse_unlisted
 from coe.profiling.timing_sample import representative
 from coe.router.queries import MemberReply
+from coe.serving.inventory import read_nodes
 from coe.serving.model_loading import device_of, loaded_on
 from coe.serving.replica_server import ReplicaServer
 from coe.serving.transport import Address, ReplicaConnection
@@ -208,7 +209,7 @@ class _Counter:
 
 def _offers_to_profile(prices: Prices) -> list[tuple[Offer, Selector]]:
     """One offer per accelerator that a living node has, with the label selector of its nodes; in the prices' order."""
-    workers = [node for node in living(ray.nodes()) if node.gpus or not node.is_head]
+    workers = [node for node in read_nodes() if node.gpus or not node.is_head]
     offers: dict[str, tuple[Offer, Selector]] = {}
     for offer in prices.offers:
         own = [node for node in workers if possible_offers(node, prices.offers) == [offer]]

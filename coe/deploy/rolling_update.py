@@ -22,6 +22,8 @@ from ray.serve import Deployment
 from coe.cluster.deployment_names import planned_name
 from coe.cluster.keeper import BESIDE, KEEPER
 from coe.cluster.labels import NODE_TYPE_LABEL
+from coe.cluster.node_notes import ENLARGE_NODES
+from coe.cluster.nodes import Node
 from coe.cluster.serve_options import with_surge
 from coe.deploy.applications import GATEWAY, applications, deployed, send, submitted_deployments
 from coe.deploy.initial_replicas import sized_for_current_load, starting_at
@@ -469,10 +471,18 @@ def _wait_for_room(application: BuiltApplication, cluster: LiveCluster) -> None:
             return
 
         if cluster.now_s() > deadline_s:
+            _refuse_small_nodes(application, reading.nodes)
             where = ", ".join(f"{name} on {node_type}" for name, node_type in lacking.items())
             problem = f"the plan's nodes are in use by other applications: no capacity for {where}"
             raise Unavailable(f"{problem}; {_FREE_NODES}")
         cluster.pause(0.5)
+
+
+def _refuse_small_nodes(application: BuiltApplication, nodes: Sequence[Node]) -> None:
+    """Raise `Unavailable` if an application would not fit even if nothing else ran on the nodes."""
+    if lacking := without_room(application, Room.of(nodes)):
+        where = ", ".join(f"{name} on {node_type}" for name, node_type in lacking.items())
+        raise Unavailable(f"the plan's nodes declare too few resources: no capacity for {where}; {ENLARGE_NODES}")
 
 
 def _can_grow(application: BuiltApplication, cluster: LiveCluster) -> bool:

@@ -13,12 +13,13 @@ import ray
 from ray.exceptions import RayError, RayTaskError
 
 from coe.cluster.labels import NODE_TYPE_LABEL, label_value, replica_options
-from coe.cluster.nodes import NODE_ID_LABEL, Node, Selector, living, possible_offers
+from coe.cluster.nodes import NODE_ID_LABEL, Node, Selector, possible_offers
 from coe.cost.machines import name_of
 from coe.errors import CoeError, Problem, Unavailable
 from coe.scoring.items import Items
 from coe.scoring.store import Scores
 from coe.scoring.workers import MAX_LOSSES, POLL_S, ModelCall, Scorer, WorkerLost, describe_error
+from coe.serving.inventory import read_nodes
 from coe.types import Offer
 
 NODE_TIMEOUT_S = 900.0
@@ -43,12 +44,12 @@ class _Scorer:
 
 def nodes_of(offer: Offer, offers: Sequence[Offer]) -> list[Node]:
     """Return the connected cluster's nodes that match this instance type and no other among `offers`."""
-    return [node for node in living(ray.nodes()) if possible_offers(node, offers) == [offer] and node.cpus + node.gpus]
+    return [node for node in read_nodes() if possible_offers(node, offers) == [offer] and node.cpus + node.gpus]
 
 
 def ambiguous_node_problem(offers: Sequence[Offer]) -> Problem | None:
     """Return the problem of a node that could be several of these instance types, or None if there is no such node."""
-    for node in living(ray.nodes()):
+    for node in read_nodes():
         candidates = [name_of(offer).removeprefix("/") for offer in possible_offers(node, offers)]
         if len(candidates) > 1 and node.cpus + node.gpus:
             rule = f"a node with {node.hardware} could be {' or '.join(candidates)}, so its price is unknown"
@@ -137,11 +138,11 @@ class ScoringActors:
         nodes = nodes_of(self._offer, self._offers)
         if any(not node.node_type for node in nodes):
             return {NODE_ID_LABEL: f"in({','.join(sorted(node.id for node in nodes))})"}
-        return {NODE_TYPE_LABEL: label_value(self._offer.node_type)}
+        return {NODE_TYPE_LABEL: label_value(self._offer.machine_type)}
 
     def _autoscaler_hint(self) -> str:
         """Return the condition under which an autoscaler adds a node for the waiting actors."""
-        label = f"{NODE_TYPE_LABEL}={label_value(self._offer.node_type)}"
+        label = f"{NODE_TYPE_LABEL}={label_value(self._offer.machine_type)}"
         if NODE_TYPE_LABEL in self._selector():
             return f"An autoscaler adds one only if its node group declares the label {label}."
         return (

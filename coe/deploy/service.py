@@ -3,16 +3,16 @@
 from __future__ import annotations
 
 import json
+import logging
 import os
 import re
 import ssl
 import time
 import urllib.error
 import urllib.request
-from collections import Counter
 from collections.abc import Callable, Sequence
 from contextlib import nullcontext
-from dataclasses import dataclass
+from dataclasses import dataclass, replace
 from typing import Any
 
 import ray
@@ -20,8 +20,9 @@ from ray.serve.schema import ApplicationStatus, DeploymentStatus
 
 from coe.cluster.autoscaler import read_autoscaler
 from coe.cluster.labels import NODE_TYPE_LABEL
+from coe.cluster.node_types import declared_offers, offers_by_label
 from coe.cluster.nodes import HEAD as HEAD
-from coe.cluster.nodes import Matching, Node, living, possible_offers
+from coe.cluster.nodes import Matching, Node, living, possible_offers, relative_size
 from coe.cluster.serve_state import serve_details, statuses
 from coe.cost.catalog import bundled_catalog
 from coe.cost.machines import name_of, price_list
@@ -32,7 +33,10 @@ from coe.deploy.pending_replicas import PendingReplicas
 from coe.deploy.smoke_check import exception_in
 from coe.errors import InvalidInput, Problem, Unavailable
 from coe.servers.heartbeats import node_types as node_types
+from coe.serving.inventory import read_nodes
 from coe.types import Offer, Plan, Prices
+
+log = logging.getLogger("coe")
 
 READY_S = 180.0
 """Seconds without progress after which a service does not come up."""
@@ -47,39 +51,60 @@ ON_HEAD = {"num_cpus": 0, "resources": {HEAD: 0.001}}
 _COLORS = re.compile(r"\x1b\[[0-9;]*m")
 
 
-def offers_of_cluster(address: str, named: Sequence[Offer] = (), *, autoscales: bool = False) -> Prices:
-    """The instance types of the nodes of the connected cluster, or else of that at `address`, with their number as the quota.
+def offers_of_cluster(
+    address: str, named: Sequence[Offer] = (), *, autoscales: bool = False, by_label: bool = False
+) -> Prices:
+    """Return the node types of the connected cluster, or else of that at `address`; see `declared_offers`.
 
-    named: the types of nodes without the label `coe.dev/node-type`; nodes that are like none of them are left out. Raises
-    `InvalidInput` where the type of a node, and so its price, is not known.
+    Args:
+        address: The cluster's address.
+        named: The instance types of nodes without our label. Nodes that are like none of them are left out.
+        autoscales: Whether the service does. If the cluster does too, the types without a node count as well: those
+            that are named, and those that released nodes had in their label.
+        by_label: Whether replicas select their nodes only by our label; see `offers_by_label`.
 
-    autoscales: whether the service does. If the cluster does too, the number of nodes is no quota, and the types without
-    a node count as well: those that are named, and those that released nodes had in their label.
+    Raises:
+        InvalidInput: The instance type of a node, and so its price, is unknown.
     """
     with nullcontext() if ray.is_initialized() else connected(address):
-        entries = ray.nodes()
+        labels = {entry["Labels"].get(NODE_TYPE_LABEL) for entry in ray.nodes()}
+        nodes = read_nodes()
         can_grow = autoscales and read_autoscaler() is not None
-    nodes = living(entries)
-    listed = {offer.node_type: offer for offer in reversed([*named, *price_list().offers])}
-    counts, problems = Counter[str](), []
+
+    labeled = [offer for offer in price_list().offers if offer.node_type in labels]
+    by_name = {offer.node_type: offer for offer in reversed([*named, *labeled])}
+    machines = [by_name[name] for name in sorted(by_name)]
+
+    identified = _identified_nodes(nodes, named, machines)
+    offers = (offers_by_label if by_label else declared_offers)(identified, machines, can_grow=can_grow)
+    if all(offer.for_routers for offer in offers):
+        unused = [node for node in nodes if node not in identified]
+        problems = [_unknown_type(node, possible_offers(node, named), nodes, named) for node in unused]
+        no_workers = Problem("machines: cluster", "no node declares CPUs or GPUs", remedy="start a worker node")
+        raise InvalidInput(dict.fromkeys(problems or [no_workers]))
+    return Prices(offers=tuple(offers))
+
+
+def _identified_nodes(nodes: Sequence[Node], named: Sequence[Offer], machines: Sequence[Offer]) -> list[Node]:
+    """Return the nodes whose instance type is known, each with that type in its label."""
+    identified, problems, warnings = [], [], []
     for node in nodes:
-        found = possible_offers(node, [*listed.values()] if node.node_type else named)
-        if len(found) == 1:
-            counts[found[0].node_type] += 1
-        elif found or node.node_type or not named:
-            problems.append(_unknown_type(node, found, nodes))
-    if can_grow and not problems:
-        labels = (entry["Labels"].get(NODE_TYPE_LABEL) for entry in entries)
-        if names := {*counts, *(offer.node_type for offer in named), *(name for name in labels if name in listed)}:
-            return Prices(offers=tuple(listed[name] for name in sorted(names)))
-    if not problems and not counts:
-        problems = [_unknown_type(node, [], nodes) for node in nodes]
+        candidates = possible_offers(node, machines if node.node_type else named)
+        if len(candidates) == 1:
+            identified.append(replace(node, labels={**node.labels, NODE_TYPE_LABEL: candidates[0].node_type}))
+        elif candidates and all(relative_size(node, offer) < 1 for offer in candidates):
+            warnings.append(_unknown_type(node, candidates, nodes))  # it may be a smaller type that is not listed
+        elif candidates or node.node_type or not named:
+            problems.append(_unknown_type(node, candidates, nodes))
+
     if problems:
         raise InvalidInput(dict.fromkeys(problems))
-    return Prices(offers=tuple(listed[name].model_copy(update={"quota": count}) for name, count in counts.items()))
+    for warning in dict.fromkeys(warnings):
+        log.warning("%s, so it is left out; %s", warning.rule, warning.remedy)
+    return identified
 
 
-def _unknown_type(node: Node, possible: Sequence[Offer], nodes: Sequence[Node]) -> Problem:
+def _unknown_type(node: Node, possible: Sequence[Offer], nodes: Sequence[Node], named: Sequence[Offer] = ()) -> Problem:
     """The problem of a node without a price, with a line for `coe.yaml` that fits the cluster's hardware."""
     if node.node_type:
         gpus = f", accelerator: {node.accelerator}, accelerators_per_node: {node.gpus}" if node.gpus else ""
@@ -89,8 +114,12 @@ def _unknown_type(node: Node, possible: Sequence[Offer], nodes: Sequence[Node]) 
     if possible:
         rule = f"a node with {node.hardware} could be {' or '.join(map(name_of, possible))}"
         return Problem(
-            "machines: cluster", rule, remedy=f"list only one of them, or label each node with {NODE_TYPE_LABEL}"
+            "machines: cluster", rule, remedy=f"label each node with {NODE_TYPE_LABEL}, or list only one of them"
         )
+    if named:
+        rule = f"a node with {node.hardware} fits none of the listed instance types"
+        return Problem("machines: cluster", rule, remedy="add the type of the machine that it runs on")
+
     on_aws = (o for o in price_list().offers if o.market == "on_demand" and o.provider == "aws")
     rentable = list(filter(bundled_catalog().is_candidate, on_aws))
     alike = (possible_offers(each, rentable) for each in nodes if not each.node_type)
@@ -101,7 +130,7 @@ def _unknown_type(node: Node, possible: Sequence[Offer], nodes: Sequence[Node]) 
 
 def matching(plan: Plan, others: Sequence[Offer] = ()) -> Matching:
     """The nodes of the connected cluster for each node type of a plan. others: further instance types that nodes may have."""
-    return Matching(plan, living(ray.nodes()), others)
+    return Matching(plan, read_nodes(), others)
 
 
 def unlabelled_nodes() -> dict[str, str]:

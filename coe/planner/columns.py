@@ -221,7 +221,7 @@ def node_columns(
     may_colocate = may_colocate and profile.devices is None
     planned = (*SHARES, *MAJOR_SHARES) if may_colocate else replica_shares(profile, usable)
     candidates = (written_share,) if written_share and is_writable(profile, device, written_share) else planned
-    shares = [share for share in candidates if has_gpu or share <= model_vcpus(offer)]
+    shares = [share for share in candidates if has_gpu or share <= min(model_vcpus(offer), offer.declared_cpus)]
     profile_by_share = {
         share: within_bandwidth(as_served(profile, device, share), device, workload.payload) for share in shares
     }

@@ -9,6 +9,7 @@ from coe.cost import accelerators, instance_types, machines
 from coe.cost.account import Account, parse_quotas
 from coe.cost.catalog import Catalog, bundled_catalog
 from coe.cost.own_machines import GpuGroup
+from coe.cost.pods import pod_offer
 from coe.deploy.local_cluster import default_address
 from coe.errors import InvalidInput, Problem
 from coe.members.devices import local_hardware
@@ -21,7 +22,12 @@ from coe.types.notes import Note, with_code
 
 
 def offers_of(
-    file: ProjectFile, where: str, address: str | None = None, *, uses_gpu: Callable[[GpuGroup], bool] | None = None
+    file: ProjectFile,
+    where: str,
+    address: str | None = None,
+    *,
+    uses_gpu: Callable[[GpuGroup], bool] | None = None,
+    by_label: bool = False,
 ) -> Prices:
     """Return the instance types that a project may use.
 
@@ -30,8 +36,9 @@ def offers_of(
         where: Its path, for messages.
         address: The Ray cluster of ``machines: cluster``.
         uses_gpu: Selects the GPU types of ``machines: here``. The default is all.
+        by_label: Whether replicas select a cluster's nodes only by our label, as a gateway's servers do.
     """
-    prices = _on_account(_listed_offers(file, where, address, uses_gpu), file, where)
+    prices = _on_account(_listed_offers(file, where, address, uses_gpu, by_label), file, where)
     try:
         return prices if file.sites is None else file.sites.locate(prices)
     except InvalidInput as error:
@@ -53,7 +60,7 @@ def _on_account(prices: Prices, file: ProjectFile, where: str) -> Prices:
 
 
 def _listed_offers(
-    file: ProjectFile, where: str, address: str | None, uses_gpu: Callable[[GpuGroup], bool] | None
+    file: ProjectFile, where: str, address: str | None, uses_gpu: Callable[[GpuGroup], bool] | None, by_label: bool
 ) -> Prices:
     try:
         catalog = catalog_of(file)
@@ -63,7 +70,7 @@ def _listed_offers(
             named = machines.offers(types, catalog=catalog).offers if types else ()
             named = tuple(offer for offer in named if not offer.for_routers)
             cluster = address or default_address() or "auto"
-            nodes = offers_of_cluster(cluster, named, autoscales=file.service.scaling is not None)
+            nodes = offers_of_cluster(cluster, named, autoscales=file.service.scaling is not None, by_label=by_label)
             return nodes if file.prices is None else _at_own_prices(nodes, named, catalog)
         if machines.is_here(file.machines):
             return Prices(offers=machines.offers_here(file.machines[0], local_hardware.hardware(), uses_gpu=uses_gpu))
@@ -95,7 +102,7 @@ def named_offers(file: ProjectFile, prices: Prices) -> list[Offer]:
 
     A cloud or a pattern says what may be rented, not what is running. Ray cannot tell most of its types apart.
     """
-    offers = [offer for offer in prices.offers if not offer.for_routers]
+    offers = [offer for offer in prices.offers if offer.pod or not offer.for_routers]
     catalog = catalog_of(file)
     if is_cluster(file) or not any(machines.is_pattern(entry, catalog) for entry in file.machines):
         return offers
@@ -173,7 +180,7 @@ def offer_here(node_type: str, vcpus: int, usd_per_hour: float, source: str, dat
 
 def gateway_offers(file: ProjectFile, where: str) -> Prices:
     """Return the instance types for LLM servers, with a CPU-only one for the gateway, which needs its own node."""
-    prices = offers_of(file, where)
+    prices = offers_of(file, where, by_label=True)
     if is_cluster(file):
         return prices
 
@@ -212,8 +219,11 @@ def _at_own_prices(nodes: Prices, named: Sequence[Offer], catalog: Catalog) -> P
 
     offers = []
     for offer in nodes.offers:
-        if offer.node_type not in named_types:
+        if offer.machine_type not in named_types:
             listed = machines.offers([machines.name_of(offer)], catalog=catalog).offers[0]
+            if (pod := offer.pod) is not None:
+                gpus = offer.accelerators_per_node
+                listed = pod_offer(listed, offer.node_type, gpus, pod.cpus, offer.memory_gib, pod.share)
             offer = listed.model_copy(update={"quota": offer.quota})
         offers.append(offer)
     return Prices(offers=tuple(offers))

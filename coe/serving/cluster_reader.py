@@ -16,6 +16,7 @@ from coe.cluster.nodes import NODE_ID_LABEL, Node, living
 from coe.cluster.pending import deployment_states
 from coe.cluster.serve_state import application_details
 from coe.serving.cluster_snapshot import Checkpoint, ClusterSnapshot, NodeLifetime
+from coe.serving.inventory import with_known_gpus
 from coe.utils import private_api
 from coe.web.clock import now_s
 
@@ -106,7 +107,10 @@ class ClusterReader:
     def _read_nodes(self, with_departed: bool, /) -> tuple[NodeLifetime, ...]:
         state = None if with_departed else private_api.GcsNodeInfo.GcsNodeState.ALIVE
         infos = private_api.internal_kv_get_gcs_client().get_all_node_info(timeout=TIMEOUT_S, state_filter=state)
-        return tuple(map(_lifetime, infos.values()))
+        lifetimes = [_lifetime(info) for info in infos.values()]
+
+        nodes = with_known_gpus([entry.node for entry in lifetimes])
+        return tuple(NodeLifetime(node, e.start_s, e.end_s) for node, e in zip(nodes, lifetimes, strict=True))
 
     def _read_free_resources(self) -> dict[str, dict[str, float]]:
         return dict(private_api.available_resources_per_node())

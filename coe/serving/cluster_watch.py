@@ -100,6 +100,7 @@ class ClusterWatch:
 
     async def _update(self) -> None:
         snapshot = await asyncio.to_thread(self._cluster.read_snapshot)
+        self._recorder.note_sizes([entry.node for entry in snapshot.nodes])
         self.shortages.update(snapshot, self._clock())
         self.pending.update(snapshot, self._clock(), self.shortages.obtainable)
         self.startups.update(snapshot, self._clock())

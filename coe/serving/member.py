@@ -25,6 +25,7 @@ from coe.members.devices.assignment import CPU
 from coe.members.fees import item_fees_usd
 from coe.router.queries import MemberReply
 from coe.serving.batch_executor import BatchExecutor
+from coe.serving.device_alert import device_alert
 from coe.serving.full_batch import calibrate
 from coe.serving.gpu_layout import GpuReservation
 from coe.serving.logs import write_to_serves_log
@@ -32,6 +33,7 @@ from coe.serving.model_loading import check_outputs, loaded, replica_device
 from coe.serving.pipeline import build_pipeline
 from coe.serving.replica_discovery import Addressable
 from coe.serving.replica_server import PredictBatch, ReplicaServer
+from coe.serving.self_check_alerts import DEVICE
 from coe.serving.transport import Address
 from coe.types import ApiPrice, Offer, Placement, Pool
 
@@ -59,6 +61,9 @@ class MemberReplica(Addressable):
         self._base_dir = base_dir
         self._device = replica_device(placement, offer)
         self._self_check_alerts: dict[str, str] = {}
+        if alert := device_alert(placement, self._device):
+            log.warning("%s", alert)
+            self._self_check_alerts[DEVICE] = alert
 
         self._node_id = ray.get_runtime_context().get_node_id()
         gpu_ids = ",".join(map(str, ray.get_gpu_ids()))
@@ -115,7 +120,7 @@ class MemberReplica(Addressable):
         return None if is_encrypted() else await self._server.address(router_host)
 
     async def self_check_alerts(self) -> dict[str, str]:
-        """Return the alerts of this replica's self-checks, by model."""
+        """Return the alerts of this replica's self-checks, by model or `DEVICE`."""
         return self._self_check_alerts
 
     async def gpu_reservation(self) -> GpuReservation:

@@ -6,6 +6,8 @@ A node of one of the plan's instance types is billed to the service in three cas
 - It is empty, and the service used it last. It is then waiting for its idle timeout.
 - Nothing has used it yet, and either a replica waits for such a node or the cluster has no other application.
 
+Nodes of another size than planned, such as pods, count by their share of the machine.
+
 Routers keep a checkpoint in Ray. After a crash, the next router bills the time since that checkpoint.
 """
 
@@ -13,14 +15,15 @@ from __future__ import annotations
 
 import math
 from collections import Counter
-from collections.abc import Iterable, Mapping
+from collections.abc import Iterable, Mapping, Sequence
 from dataclasses import dataclass
 from itertools import pairwise
 
-from coe.cluster.nodes import Node, is_selected, possible_offers
+from coe.cluster.nodes import Node, is_selected, possible_offers, relative_size
+from coe.cost.pods import nodes_filled
 from coe.router.scaling import node_bounds
 from coe.serving.cluster_snapshot import ClusterSnapshot, NodeLifetime
-from coe.types import Plan, Scaling
+from coe.types import Offer, Plan, Scaling
 from coe.types.hardware import ALWAYS_PAID
 from coe.types.records import NodeSpan
 
@@ -31,6 +34,7 @@ FOREIGN_AFTER_S = 5.0
 @dataclass
 class _BilledNode:
     node_type: str
+    size: float
     start_s: float
     end_s: float = math.inf
 
@@ -103,7 +107,7 @@ class NodeMeter:
             minimum = planned.count if planned.market in ALWAYS_PAID else 0
 
             for from_s, to_s in pairwise([start_s, *sorted(changes_s), end_s]):
-                count = sum(node.start_s <= from_s < node.end_s for node in nodes)
+                count = nodes_filled(node.size for node in nodes if node.start_s <= from_s < node.end_s)
                 spans.append(NodeSpan(planned.node_type, max(minimum, count), planned.usd_per_hour, from_s, to_s))
         return spans
 
@@ -120,8 +124,8 @@ class NodeMeter:
 
     def _identify(self, node: Node) -> str:
         """Return the plan's instance type that a node has, or an empty string."""
-        offers = possible_offers(node, self._plan.offers, self._plan.router.node_type)
-        offers = offers or possible_offers(node, self._plan.standby_offers)
+        offers = _offers_of(node, self._plan.offers, self._plan.router.node_type)
+        offers = offers or _offers_of(node, self._plan.standby_offers)
         return offers[0].node_type if len(offers) == 1 and offers[0].node_type in self._bounds else ""
 
     def _is_used_by_others(self, node: Node, snapshot: ClusterSnapshot, now_s: float) -> bool:
@@ -168,7 +172,8 @@ class NodeMeter:
             if not node_type and not snapshot.is_shared:
                 node_type = self._usable_type(entry.node, snapshot)
             if node_type:
-                self._closed.append(_BilledNode(node_type, entry.start_s, entry.end_s))
+                size = relative_size(entry.node, self._plan.offer(node_type))
+                self._closed.append(_BilledNode(node_type, size, entry.start_s, entry.end_s))
 
     def _usable_type(self, node: Node, snapshot: ClusterSnapshot) -> str:
         """Return a node's instance type if one of our deployments could run on it, or else an empty string."""
@@ -183,12 +188,19 @@ class NodeMeter:
         # The node's own clock gave its start time, and may be ahead.
         start_s = now_s if entry.node.id in self._foreign else min(entry.start_s, now_s)
         self._foreign.discard(entry.node.id)
-        self._open[entry.node.id] = _BilledNode(node_type, start_s)
+        size = relative_size(entry.node, self._plan.offer(node_type))
+        self._open[entry.node.id] = _BilledNode(node_type, size, start_s)
 
     def _stop_billing(self, node_id: str, now_s: float) -> None:
         if (node := self._open.pop(node_id, None)) is not None:
             node.end_s = now_s
             self._closed.append(node)
+
+
+def _offers_of(node: Node, offers: Sequence[Offer], router_type: str = "") -> list[Offer]:
+    """Like `possible_offers`, but an unlabeled worker of another size may be of a type that the plan does not know."""
+    candidates = possible_offers(node, offers, router_type)
+    return [offer for offer in candidates if node.node_type or node.is_head or relative_size(node, offer) == 1]
 
 
 def _count_pending(node: Node, snapshot: ClusterSnapshot) -> int:

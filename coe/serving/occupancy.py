@@ -11,9 +11,10 @@ import ray
 
 from coe.cluster.autoscaler import read_autoscaler
 from coe.cluster.deployment_names import planned_name, prefix_of
-from coe.cluster.nodes import Matching, Node, living
+from coe.cluster.nodes import Matching, Node
 from coe.cluster.serve_state import application_details
 from coe.router.balancing import ROUTER
+from coe.serving.inventory import read_nodes
 from coe.types import Offer, Plan, Scaling
 
 
@@ -40,7 +41,7 @@ def connected_nodes(plan_name: str) -> tuple[Node, ...]:
         return ()
 
     reserved = reserved_cpus(application_details(needs_serve=False), plan_name)
-    return tuple(replace(node, reserved_cpus=reserved.get(node.id, 0.0)) for node in living(ray.nodes()))
+    return tuple(replace(node, reserved_cpus=reserved.get(node.id, 0.0)) for node in read_nodes())
 
 
 def reserved_cpus(applications: Mapping[str, Any], plan_name: str) -> dict[str, float]:

@@ -6,8 +6,9 @@ import asyncio
 import logging
 from collections.abc import Callable, Collection, Mapping
 
-from coe.cluster.nodes import Node, possible_offers
+from coe.cluster.nodes import Node, possible_offers, relative_size
 from coe.cost.fees import deployment_placements, replica_usd_per_hour
+from coe.cost.pods import nodes_filled
 from coe.ledger import Ledger, LedgerState
 from coe.report.money import parts_of_machine
 from coe.router.bursts import BurstMeter
@@ -59,6 +60,7 @@ class Recorder:
         self._clock = clock
         self._observe = observe
         self._has_new_records = False
+        self._known_nodes: dict[str, Node] = {}
         self._bursts = BurstMeter()
 
         self.started_s = clock()
@@ -129,6 +131,12 @@ class Recorder:
         if node:
             self._replica_nodes.setdefault(self.node_type_of[deployment], set()).add(node)
 
+    def note_sizes(self, nodes: Collection[Node]) -> None:
+        """Record what the live nodes declare, so that the pods of a planned machine count as that one machine."""
+        billed = self.router_nodes.union(*self._replica_nodes.values())
+        self._known_nodes = {node_id: node for node_id, node in self._known_nodes.items() if node_id in billed}
+        self._known_nodes |= {node.id: node for node in nodes}
+
     def note_router_nodes(self, nodes: Collection[str], head: Node | None) -> None:
         """Record the nodes of some routers, except for a head of another type than the plan gives them."""
         self.router_nodes.update(filter(None, nodes))
@@ -159,13 +167,19 @@ class Recorder:
         replica_nodes = self._replica_nodes.get(node.node_type, set())
 
         if node.node_type != router.node_type:
-            in_use = len(replica_nodes)
+            in_use = self._count_as(node, replica_nodes)
         elif router.shares_node:
-            in_use = len(replica_nodes | self.router_nodes)
+            in_use = self._count_as(node, replica_nodes | self.router_nodes)
         else:
-            in_use = len(replica_nodes) + max(router.replicas, len(self.router_nodes - replica_nodes))
+            in_use = self._count_as(node, replica_nodes) + max(router.replicas, len(self.router_nodes - replica_nodes))
 
         return max(node.count, in_use)
+
+    def _count_as(self, planned: PlannedNodes, node_ids: Collection[str]) -> int:
+        """Return the number of planned nodes that these nodes amount to."""
+        offer = self._plan.offer(planned.node_type)
+        nodes = map(self._known_nodes.get, node_ids)
+        return nodes_filled(1.0 if node is None else relative_size(node, offer) for node in nodes)
 
     def flush(self) -> None:
         """Write the buffered records in the background, with the node time up to now."""

@@ -13,6 +13,9 @@ log = logging.getLogger("coe.router")
 
 INTERVAL_S = 2.0
 
+DEVICE = "@device"
+"""The key of a replica's alert on its GPU, which no model can have as its name."""
+
 
 class SelfCheckAlerts:
     """Fetches each replica's result once. An alert lasts as long as its replica runs.
@@ -33,13 +36,18 @@ class SelfCheckAlerts:
         self._results: dict[tuple[str, str], Mapping[str, str] | None] = {}
 
     def alerts(self) -> list[Alert]:
-        """Return one alert for each model and deployment with a failed replica. Its subject is the model."""
+        """Return one alert for each model and deployment with a failed replica, and for each on another GPU."""
         texts = {
             (deployment, model): text
             for (deployment, _), by_model in self._results.items()
             for model, text in (by_model or {}).items()
         }
-        return [Alert(kind="self_check", subject=model, text=text) for (_, model), text in texts.items()]
+        return [
+            Alert(kind="device", subject=deployment, text=text)
+            if model == DEVICE
+            else Alert(kind="self_check", subject=model, text=text)
+            for (deployment, model), text in texts.items()
+        ]
 
     async def run(self, active_plan: Callable[[], Plan]) -> None:
         """Follow the replicas until canceled."""

@@ -15,6 +15,7 @@ from coe.cluster.deployment_names import name_conflict, prefix_of
 from coe.cluster.nodes import living
 from coe.router.balancing import ROUTER
 from coe.serving.cluster_reader import ClusterReader, PublicClusterReader
+from coe.serving.inventory import with_known_gpus
 from coe.serving.live_totals import Told
 from coe.serving.replica_discovery import Replicas
 from coe.serving.shared_totals import TotalsRequest
@@ -40,7 +41,8 @@ class ServeCluster(ClusterView):
         self.application: str = context.app_name
         self.prefix = prefix_of(context.deployment)
         self.replicas = Replicas(self.application, self.prefix)
-        self.head = next((node for node in living(ray.nodes()) if node.is_head), None)
+        self.initial_nodes = with_known_gpus(living(ray.nodes()))
+        self.head = next((node for node in self.initial_nodes if node.is_head), None)
 
         super().__init__(
             router_name=context.replica_tag,

@@ -58,9 +58,11 @@ class ClusterView:
 
     Attributes:
         head: The head node, if it is known.
+        initial_nodes: The nodes at the router's start.
     """
 
     head: Node | None = None
+    initial_nodes: tuple[Node, ...] = ()
 
     def __init__(
         self, router_name: str = "router", router_id: str = "", node_id: str = "", drift_store: DriftStore | None = None

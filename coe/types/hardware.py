@@ -7,7 +7,7 @@ from collections.abc import Iterable
 from datetime import date
 from typing import Annotated, ClassVar, Literal, Self
 
-from pydantic import Field, model_validator
+from pydantic import Field, field_serializer, field_validator, model_validator
 
 from coe.errors import InvalidInput, Problem
 from coe.types.base import (
@@ -234,6 +234,19 @@ class FamilyQuota(FrozenModel):
         return f"{self.limit} {self.unit} for {self.family}"
 
 
+class Pod(FrozenModel):
+    """The place of a node that declares only a part of its machine; see `coe.cost.pods`."""
+
+    machine: Name
+    """The `node_type` of the whole machine."""
+    machine_gpus: Count
+    machine_vcpus: PositiveCount
+    cpus: Count
+    """The CPUs that the node declares. Unlike `Offer.vcpus`, they can be 0."""
+    share: Annotated[float, Field(gt=0, le=1)]
+    """Its share of the machine's price."""
+
+
 class Offer(ExtendedModel):
     """One kind of node that can be rented or is owned, and its price. CPU-only nodes have no accelerators."""
 
@@ -245,6 +258,7 @@ class Offer(ExtendedModel):
         "paid",
         "family_quotas",
         "own_charges_usd_per_hour",
+        "pod",
     )
     node_type: Name
     accelerator: Name
@@ -279,6 +293,8 @@ class Offer(ExtendedModel):
     A Ray node has one GPU type, so a machine with several types runs one node for each. The parts divide the machine's
     vCPUs, memory and price, and a plan that uses one part pays for all of them.
     """
+    pod: Pod | None = None
+    """Set if the hardware and the price are those of a running node that is smaller than its machine."""
     provider: str | None = None
     """The company that rents it out; None where the list does not say."""
     instance_type: str | None = None
@@ -297,6 +313,21 @@ class Offer(ExtendedModel):
         return self
 
     @property
+    def machine_type(self) -> str:
+        """The name of its entry in `machines`, which is also the value of its nodes' label."""
+        return self.node_type if self.pod is None else self.pod.machine
+
+    @property
+    def machine_share(self) -> float:
+        """The share of that entry's price that one node pays."""
+        return 1.0 if self.pod is None else self.pod.share
+
+    @property
+    def declared_cpus(self) -> int:
+        """The CPUs that one node declares to Ray."""
+        return max(1, int(self.vcpus)) if self.pod is None else self.pod.cpus
+
+    @property
     def marginal_usd_per_hour(self) -> float:
         """The amount that using one more node adds to the rent."""
         return 0.0 if self.paid else self.usd_per_hour
@@ -310,7 +341,7 @@ class Offer(ExtendedModel):
     def list_charges_usd_per_hour(self) -> float:
         """The list price of its disk and address; 0 if the provider's is unknown."""
         listed = LIST_USD_PER_HOUR.get((self.provider or "").lower(), {}) if self.is_in_cloud else {}
-        return sum(listed.get(kind, 0.0) for kind in PER_NODE)
+        return self.machine_share * sum(listed.get(kind, 0.0) for kind in PER_NODE)
 
     @property
     def charges_usd_per_hour(self) -> float:
@@ -348,13 +379,29 @@ class Offer(ExtendedModel):
         if not self.accelerators_per_node:
             return self
 
-        cpu = {"accelerator": f"CPU-{self.part_of or self.node_type}", "usd_per_hour": 0.0}
+        cpu = {"accelerator": f"CPU-{self.part_of or self.machine_type}", "usd_per_hour": 0.0}
         return self.model_copy(update={**cpu, "accelerators_per_node": 0, "accelerator_memory_gib": 0.0})
 
     @property
     def device_memory_gib(self) -> float:
         """Memory of one device."""
         return self.accelerator_memory_gib if self.accelerators_per_node else self.memory_gib / self.devices_per_node
+
+
+class FileWithOffers(FrozenModel):
+    """A file that is written as version 2 if its `offers` include pods, which release 0.10.0 cannot read.
+
+    Other files keep version 1, and with it their fingerprints. The version in memory is always 1.
+    """
+
+    @field_validator("version", check_fields=False)
+    @classmethod
+    def _read_version(cls, _version: int) -> int:
+        return 1
+
+    @field_serializer("version", check_fields=False)
+    def _written_version(self, _version: int) -> Literal[1, 2]:
+        return 2 if any(offer.pod for offer in getattr(self, "offers", ())) else 1
 
 
 class PerToken(FrozenModel):
@@ -452,7 +499,7 @@ class ApiPrice(TokenPrice, _HostedModel):  # in this order a file names the mode
     date: Day
 
 
-class Prices(FrozenModel):
+class Prices(FileWithOffers):
     """A dated price list of instance types, hosted models, or both.
 
     Attributes:
@@ -465,7 +512,7 @@ class Prices(FrozenModel):
     """
 
     kind: Literal["prices"] = "prices"
-    version: Literal[1] = 1
+    version: Literal[1, 2] = 1
     currency: Literal["USD"] = "USD"
     offers: tuple[Offer, ...] = ()
     apis: tuple[ApiPrice, ...] = ()

@@ -21,7 +21,7 @@ from coe.types.base import (
     PositiveCount,
 )
 from coe.types.cascades import Cascade, CascadeStats, ProbabilityScale
-from coe.types.hardware import ApiPrice, Offer, Prices
+from coe.types.hardware import ApiPrice, FileWithOffers, Offer, Prices
 from coe.types.loads import Month
 from coe.types.observations import BatchCurve, Observations
 from coe.types.outages import VoterOutage
@@ -413,7 +413,7 @@ class PlanCosts(FrozenModel):
     loads: tuple[LoadPoint, ...]
 
 
-class PlanFields(ExtendedModel):
+class PlanFields(ExtendedModel, FileWithOffers):
     """The fields of a `Plan`, which documents them."""
 
     added: ClassVar[tuple[str, ...]] = (
@@ -432,7 +432,7 @@ class PlanFields(ExtendedModel):
         "answer_profile",
     )
     kind: Literal["plan"] = "plan"
-    version: Literal[1] = 1
+    version: Literal[1, 2] = 1
     name: Name
     cascade: Cascade
     workload: Workload

@@ -15,7 +15,7 @@ from functools import cache, cached_property
 from importlib import import_module, metadata
 from typing import Any, Literal
 
-from coe.errors import InvalidInput, Problem
+from coe.errors import InvalidInput, Problem, Unavailable
 from coe.utils.release import installed_version
 
 TESTED_VERSIONS = {"ray": ("2.55", "2.61"), "uvicorn": ("0.26", "0.58")}
@@ -28,6 +28,8 @@ PUBLIC_API_LOSSES = {
     "ray": "an update restarts all models at once, node shortages go undetected, and routers need more CPU time",
     "uvicorn": "routers and gateways need more CPU time",
 }
+
+PROTOBUF_REMEDY = "run `pip install 'protobuf<7'` on every node, and restart Ray"
 
 _installed_version = cache(installed_version)
 _warned_packages: set[str] = set()
@@ -83,6 +85,19 @@ def has_tokens_by_default(ray_version: str) -> bool:
 def needs_autoscaling_for_stats() -> bool:
     """Return whether a replica with `record_autoscaling_stats` fails to start without an autoscaling config."""
     return _minor(_installed_version("ray") or "") == (2, 55)
+
+
+def protobuf_conflict(ray_version: str, protobuf_version: str) -> str:
+    """Return why Ray Serve cannot run with this protobuf; empty if it can. It reads `FieldDescriptor.label`."""
+    if _minor(ray_version) == (2, 55) and _minor(protobuf_version) >= (7,):
+        return f"Ray Serve {ray_version} does not work with protobuf {protobuf_version}"
+    return ""
+
+
+def require_working_serve() -> None:
+    """Raise `Unavailable` if the installed Ray Serve cannot deploy anything."""
+    if conflict := protobuf_conflict(_installed_version("ray") or "", _installed_version("protobuf") or ""):
+        raise Unavailable(f"{conflict}; {PROTOBUF_REMEDY}")
 
 
 def _minor(version: str) -> tuple[int, ...]:

@@ -28,7 +28,7 @@ def plan_on(counts: dict[str, int], router: str = "c7i.large") -> Plan:
         PlannedNodes.model_construct(node_type=o.node_type, count=n)
         for o, n in zip(offers, counts.values(), strict=True)
     ]
-    return Plan.model_construct(offers=offers, nodes=nodes, router=RouterPlacement(node_type=router))
+    return Plan.model_construct(offers=offers, nodes=nodes, placements=(), router=RouterPlacement(node_type=router))
 
 
 def selected(found: Matching, nodes: list[dict], node_type: str) -> set[str]:

@@ -99,6 +99,29 @@ def test_resources_that_ray_frees_late_do_not_end_the_bill():
     assert billed_s(history, 100) == 100
 
 
+@pytest.mark.parametrize("is_autoscaled", [False, True])
+@pytest.mark.parametrize(("pods", "machines"), [(8, 1), (9, 2)])
+def test_the_pods_of_a_planned_machine_are_billed_as_that_machine(pods, machines, is_autoscaled):
+    plan = case.plan()
+    offers = [o.model_copy(update={"accelerators_per_node": 8}) if o.node_type == GPU else o for o in plan.offers]
+    plan = plan.model_copy(update={"offers": tuple(offers)})
+    names = [f"pod{number}" for number in range(pods)]
+    spans = []
+    recorder = Recorder(plan, None, lambda: 0.0, spans.append)
+
+    if is_autoscaled:
+        meter = NodeMeter(plan, SCALING)
+        meter.update(snapshot(*map(node, names), ours=names), 0.0)
+        recorder.use_meter(meter)
+    else:
+        recorder.note_sizes([node(name).node for name in names])
+        for name in names:
+            recorder.note_node(LARGE, name)
+    recorder.stop_billing_nodes(100.0)
+
+    assert [span.count for span in spans if span.node_type == GPU] == [machines]
+
+
 class SimulatedCluster:
     """Node `a` lives from 100 s to 400 s, and `b` from 250 s to 300 s. Each has a replica for its first 20 s."""
 

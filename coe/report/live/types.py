@@ -17,6 +17,7 @@ WindowName = Literal["minute", "hour", "all"]
 AlertKind = Literal[
     "ceiling",
     "degraded_answers",
+    "device",
     "drift",
     "failed_calls",
     "failed_queries",

@@ -118,7 +118,7 @@ def _rent(offer: Offer, period: Period, usd: float, hours: float) -> Charge:
         description="",
         usd=usd,
         list_usd=usd / (1 - discount) if discount else None,
-        quantity=hours,
+        quantity=offer.machine_share * hours,
         unit=NODE_HOURS,
         source="estimate" if offer.market == "simulated" else "ledger",
         pricing=_PRICING.get(offer.market, "on demand"),

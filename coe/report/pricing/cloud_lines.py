@@ -58,5 +58,6 @@ def cloud_lines(
 
 def _machine_hours(plan: Plan, nodes: Sequence[NodeRow]) -> float:
     """Return the hours of the machines that run these nodes. A machine in parts counts once."""
-    hours = {plan.offer(node.node_type).part_of or node.node_type: node.node_hours for node in nodes}
+    offers = ((plan.offer(node.node_type), node.node_hours) for node in nodes)
+    hours = {offer.part_of or offer.node_type: offer.machine_share * node_hours for offer, node_hours in offers}
     return sum(hours.values())

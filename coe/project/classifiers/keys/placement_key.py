@@ -241,7 +241,7 @@ def _has_name(offer: Offer, name: str) -> bool:
         return True
     if instance_types.matches(offer, name):
         return True
-    if offer.part_of and name.lower() == offer.part_of.lower():
+    if name.lower() == (offer.part_of or offer.machine_type).lower():
         return True
     if not offer.accelerators_per_node:
         return name.upper() == CPU

@@ -29,11 +29,13 @@ from coe.project.classifiers.serve.target_nodes import Target
 from coe.project.classifiers.serve.this_machine import plan_for_new_nodes
 from coe.project.classifiers.service_record import SharedRecord, locked_record
 from coe.project.folder import locked
+from coe.utils.capabilities import require_working_serve
 from coe.utils.private_api import application_being_built
 
 
 def bind(project: ClassifierProject, *, local: bool | None, wait_for_nodes: bool, prefix_names: bool) -> Application:
     """Build the cascade for the cluster that `serve.run` will use. See `Project.bind` for the arguments."""
+    require_working_serve()
     address = target_address()
     entrance = builder_entrance(
         project,

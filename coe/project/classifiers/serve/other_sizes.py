@@ -11,6 +11,7 @@ from coe.errors import Infeasible, InvalidInput
 from coe.planner.pins import Pin
 from coe.project.classifiers.stages.plans import Plans
 from coe.project.offers import catalog_of
+from coe.report.money import monthly
 from coe.scheduler.corrections import batch_curves
 from coe.scheduler.request import PlanRequest
 from coe.scheduler.schedule import schedule
@@ -34,10 +35,46 @@ def plan_with_other_sizes(plans: Plans, matching: Matching) -> Plan | None:
     offers = {offer.node_type: offer for offer in (*present, *others)}
     replaced = {offer: [p for p in plan.offers if _can_replace(offer, p)] for offer in others}
 
+    try:
+        request = _request_on(plans, plan, tuple(offers.values()), replaced)
+        fitted = schedule(request).model_copy(update={"answer_profile": plan.answer_profile})
+        return _with_planned_baseline(fitted, plan, request, plans)
+    except (Infeasible, InvalidInput):
+        return None
+
+
+def plan_on_pods(plans: Plans, plan: Plan, offers: Sequence[Offer]) -> Plan:
+    """Place a plan's cascade on the node types of a cluster whose nodes are smaller than their machines.
+
+    Raises:
+        Infeasible: They cannot carry the load.
+        InvalidInput: They cannot satisfy `placement`.
+    """
+    machines = {offer.node_type: offer for offer in (*plans.prices.offers, *plan.offers)}
+    replaced = {offer: [machines[offer.machine_type]] for offer in offers}
+
+    request = _request_on(plans, plan, offers, replaced)
+    kept = {field: getattr(plan, field) for field in ("answer_profile", "tried", "observations")}
+    fitted = schedule(request).model_copy(update=kept)
+
+    # The baseline gets the pods too, or their lower price would count as the cascade's saving.
+    if plan.baseline is not None and (fitted.baseline is None or _baseline_usd(fitted) > _baseline_usd(plan)):
+        return _with_planned_baseline(fitted, plan, request, plans)
+    return fitted.model_copy(update={"batch_curves": batch_curves(fitted, request.profiles, request.prices)})
+
+
+def _baseline_usd(plan: Plan) -> float:
+    return monthly(plan).single_usd or 0.0
+
+
+def _request_on(
+    plans: Plans, plan: Plan, offers: Sequence[Offer], replaced: Mapping[Offer, Sequence[Offer]]
+) -> PlanRequest:
+    """Return a request for a plan's cascade on other offers, with the profiles and pins of those that they replace."""
     request = plans.request([plan.cascade.unmonitored])
-    request = replace(
+    return replace(
         request,
-        prices=request.prices.model_copy(update={"offers": tuple(offers.values())}),
+        prices=request.prices.model_copy(update={"offers": tuple(offers)}),
         profiles=_with_profiles_for(request.profiles, replaced),
         pins=tuple(_widened(pin, replaced) for pin in request.pins),
         may_add_router_nodes=False,
@@ -45,11 +82,6 @@ def plan_with_other_sizes(plans: Plans, matching: Matching) -> Plan | None:
         fingerprints=plan.inputs,
         progress=None,
     )
-    try:
-        fitted = schedule(request).model_copy(update={"answer_profile": plan.answer_profile})
-        return _with_planned_baseline(fitted, plan, request, plans)
-    except (Infeasible, InvalidInput):
-        return None
 
 
 def describe_replacement(planned: Plan, plan: Plan) -> str:

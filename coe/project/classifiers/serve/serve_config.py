@@ -194,10 +194,12 @@ def _lookalike_offers(source: Deployable, plan: Plan) -> list[Offer]:
     """Return the project's instance types that the plan does not use, but whose nodes could be taken for the plan's."""
     planned_types = {offer.node_type for offer in plan.offers}
     planned_gpu_counts = {offer.accelerators_per_node for offer in plan.offers}
+    planned_gpus = {offer.accelerator for offer in plan.offers}
     return [
         offer
         for offer in named_offers(source.file, source.record.prices)
-        if offer.node_type not in planned_types and offer.accelerators_per_node in planned_gpu_counts
+        if offer.node_type not in planned_types
+        and (offer.accelerators_per_node in planned_gpu_counts or offer.accelerator in planned_gpus)
     ]
 
 

@@ -7,19 +7,22 @@ from dataclasses import dataclass
 
 from coe.cluster import node_notes
 from coe.cluster.labels import NODE_TYPE_LABEL
+from coe.cluster.node_types import declared_offer, declared_offers
 from coe.cluster.nodes import Matching, Node, Places, possible_offers
+from coe.cluster.small_nodes import needs_new_placement, obstacles
 from coe.cost import machines
 from coe.cost.model import node_lines
 from coe.deploy import service
 from coe.deploy.local_cluster import default_address
 from coe.deploy.manifests.systemd import LINK_OUTAGE, SUPERVISE, remote_node_types
-from coe.errors import Unavailable
+from coe.errors import Infeasible, InvalidInput, Unavailable
+from coe.project.classifiers.check.plan_text import node_list
 from coe.project.classifiers.deployable import Deployable
 from coe.project.classifiers.serve.local_plan import one_node_of
-from coe.project.classifiers.serve.other_sizes import describe_replacement, plan_with_other_sizes
+from coe.project.classifiers.serve.other_sizes import describe_replacement, plan_on_pods, plan_with_other_sizes
 from coe.project.classifiers.serve.this_machine import plan_for_running_nodes
 from coe.project.folder import Notify
-from coe.project.offers import named_offers
+from coe.project.offers import is_cluster, named_offers
 from coe.report.money import with_extra_rent
 from coe.serving.occupancy import connected_nodes, match_connected
 from coe.types import Offer, Plan
@@ -63,12 +66,7 @@ def choose_target(
         return _local_target(source, notify)
 
     matching = match_cluster(source, notify)
-    if matching.missing() and needs_nodes:
-        raise Unavailable(f"{node_notes.shortage(matching)} {remedy}{replanning_advice(matching)}")
-    if matching.missing():
-        notify(node_notes.waiting_note(matching))
-    for note in node_notes.assumptions(matching):
-        notify(note)
+    node_notes.check_nodes(matching, notify, waits=not needs_nodes, remedy=remedy + replanning_advice(matching))
     if remote := remote_node_types(matching.plan):
         notify(f"{LINK_OUTAGE}. Unless something restarts Ray on {', '.join(remote)}, {SUPERVISE}")
     return Target(matching.plan, matching, is_local=False, may_be_apart=service.routers_may_be_apart(matching))
@@ -87,7 +85,7 @@ def _local_target(source: Deployable, notify: Notify) -> Target:
 def match_cluster(source: Deployable, notify: Notify = lambda _: None) -> Matching:
     """Match a plan to the connected cluster.
 
-    The result's plan has other sizes in place of missing nodes, and includes the head node if that runs the router.
+    The result's plan is for the sizes that the nodes declare, and includes the head node if that runs the router.
     """
     plan = source.plan
     nodes = connected_nodes(plan.name)
@@ -96,6 +94,18 @@ def match_cluster(source: Deployable, notify: Notify = lambda _: None) -> Matchi
     matching = match_connected(plan, nodes, listed, scaling)
 
     results = source.results
+    if results and not is_cluster(source.file) and (declared := _pods_to_plan_for(matching, listed)):
+        try:
+            plan = plan_on_pods(results.stages.plans, plan, declared)
+        except (Infeasible, InvalidInput) as error:
+            notify(f"warning: no placement meets the requirements with what the nodes declare: {error}")
+        else:
+            notify(
+                f"The nodes declare less than their machines have, so the models were placed again: {node_list(plan)}."
+            )
+            listed = declared
+            matching = match_connected(plan, nodes, listed, scaling)
+
     if matching.missing() and results and (fitted := plan_with_other_sizes(results.stages.plans, matching)):
         notify(describe_replacement(plan, fitted))
         plan = fitted
@@ -109,9 +119,22 @@ def match_cluster(source: Deployable, notify: Notify = lambda _: None) -> Matchi
     # Cluster files of earlier releases gave the head a type from the price list that `machines` does not name.
     labeled = (offer for offer in machines.price_list().offers if offer.node_type == head.node_type)
     offer = matching.offer_of(head) or next(labeled, None)
+    offer = offer and declared_offer(matching, head, offer)
     if offer is None or any(node.node_type == offer.node_type for node in plan.nodes):
         return matching
     return match_connected(with_router_on(plan, offer), nodes, listed, scaling)
+
+
+def _pods_to_plan_for(matching: Matching, listed: Sequence[Offer]) -> list[Offer]:
+    """Return the cluster's node types if its pods call for a new placement, and otherwise none."""
+    plan = matching.plan
+    if any(offer.pod for offer in plan.offers) or not (matching.missing() or needs_new_placement(matching)):
+        return []
+
+    types = {offer.node_type: offer for offer in (*listed, *plan.standby_offers, *plan.offers)}
+    declared = declared_offers(matching.all_nodes, [*types.values()], can_grow=matching.has_autoscaler)
+    has_pods = any(offer.pod and not offer.for_routers for offer in declared)
+    return declared if has_pods or any(obstacles(matching)) else []
 
 
 def _check_router_site(matching: Matching) -> None:

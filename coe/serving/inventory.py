@@ -1,0 +1,93 @@
+"""The connected cluster's nodes, with the GPU model that each one's driver reports.
+
+Ray's label shortens the name: both sizes of A100 are ``A100``, and Ray 2.55 calls every GeForce ``G``. A GPU node
+without our label is therefore asked once. Its answer is stored in Ray, for later commands and for the routers.
+"""
+
+from __future__ import annotations
+
+import logging
+from collections.abc import Collection, Sequence
+from dataclasses import replace
+
+import ray
+from ray.util.scheduling_strategies import NodeAffinitySchedulingStrategy
+
+from coe.cluster.autoscaler import TIMEOUT_S
+from coe.cluster.labels import simulated_device
+from coe.cluster.nodes import Node, living
+from coe.members.devices.local_hardware import visible_gpus
+from coe.utils import private_api
+from coe.utils.capabilities import uses_private_apis
+
+log = logging.getLogger("coe")
+
+ANSWER_S = 30.0
+_NAMESPACE = b"coe-node-gpus"
+
+_KEEP_VISIBLE_DEVICES = {"RAY_EXPERIMENTAL_NOSET_CUDA_VISIBLE_DEVICES": "1"}
+"""Without this, Ray may hide the node's GPUs from a task that reserves none."""
+
+_answers: dict[str, str] = {}
+"""The GPU model of each node that has been asked, by node ID; empty if it has named none."""
+
+
+def read_nodes() -> tuple[Node, ...]:
+    """Return the live nodes, after asking those whose GPU model is not known yet."""
+    nodes = living(ray.nodes())
+    if not ray.is_initialized():
+        return nodes
+
+    _load_answers(_unasked(nodes))
+    _ask(_unasked(nodes))
+    return with_known_gpus(nodes)
+
+
+def with_known_gpus(nodes: Sequence[Node]) -> tuple[Node, ...]:
+    """Add the GPU models that nodes have reported earlier. This runs nothing on them."""
+    _load_answers(_unasked(nodes))
+    return tuple(replace(node, reported_gpu=_answers.get(node.id, "")) for node in nodes)
+
+
+def own_gpu_model() -> str:
+    """Return the model of the GPUs that this process sees; empty if they are logical, or of several models."""
+    models = {gpu.accelerator for gpu in visible_gpus()} if simulated_device() is None else set()
+    return models.pop() if len(models) == 1 else ""
+
+
+def _unasked(nodes: Sequence[Node]) -> list[Node]:
+    return [node for node in nodes if node.gpus and not node.node_type and node.id not in _answers]
+
+
+def _load_answers(nodes: Collection[Node]) -> None:
+    if nodes and uses_private_apis():
+        keys = [node.id.encode() for node in nodes]
+        stored = private_api.internal_kv_get_gcs_client().internal_kv_multi_get(keys, _NAMESPACE, timeout=TIMEOUT_S)
+        _answers.update({key.decode(): model.decode() for key, model in stored.items()})
+
+
+def _ask(nodes: Collection[Node]) -> None:
+    """Ask nodes in parallel. One that does not answer keeps its label, and is asked again by the next command."""
+    if not nodes:
+        return
+
+    task = ray.remote(num_cpus=0, max_retries=0, runtime_env={"env_vars": _KEEP_VISIBLE_DEVICES})(own_gpu_model)
+    strategies = (NodeAffinitySchedulingStrategy(node.id, soft=False) for node in nodes)
+    replies = [task.options(scheduling_strategy=strategy).remote() for strategy in strategies]
+    ray.wait(replies, num_returns=len(replies), timeout=ANSWER_S)
+
+    for node, reply in zip(nodes, replies, strict=True):
+        try:
+            _store_answer(node, ray.get(reply, timeout=0))
+        except ray.exceptions.RayError as error:
+            ray.cancel(reply)
+            _answers[node.id] = ""
+            reason = str(error).strip().rpartition("\n")[2]
+            log.warning("the node at %s did not report its GPU, so Ray's label is used: %s", node.address, reason)
+
+
+def _store_answer(node: Node, model: str) -> None:
+    _answers[node.id] = model
+    if uses_private_apis():
+        client = private_api.internal_kv_get_gcs_client()
+        client.internal_kv_put(node.id.encode(), model.encode(), True, _NAMESPACE, timeout=TIMEOUT_S)
