@@ -7,6 +7,7 @@ import datetime
 import functools
 import inspect
 import os
+import re
 import shutil
 import sys
 import textwrap
@@ -19,12 +20,14 @@ from typing import Annotated, Any, get_type_hints
 
 import typer
 from rich.console import Console, RenderableType
-from rich.progress import BarColumn, MofNCompleteColumn, Progress, TaskID, TextColumn, TimeRemainingColumn
+from rich.progress import BarColumn, MofNCompleteColumn, Progress, Task, TaskID, TextColumn, TimeRemainingColumn
 from rich.spinner import Spinner
+from rich.text import Text
+from typer.core import TyperCommand
 
 from coe.errors import InvalidInput, Problem, command_folder
 from coe.storage import files
-from coe.utils.progress import Activity, Announcement
+from coe.utils.progress import Activity, Announcement, UnevenStep
 
 
 @dataclass
@@ -72,6 +75,16 @@ def with_common_flags(verb: Callable[..., None]) -> Callable[..., None]:
     return obeying
 
 
+class PlainHelpCommand(TyperCommand):
+    """A command whose help shows a repeatable value as `<str>...`, where Typer shows the Python type."""
+
+    def get_help(self, ctx: Any) -> str:
+        def repeated(match: re.Match[str]) -> str:
+            return f"<{match[1].lower()}>...".ljust(len(match[0]))
+
+        return re.sub(r"<list\[(\w+)]>", repeated, super().get_help(ctx))
+
+
 def place(path: Path | None) -> Path | None:
     """An output path, checked before the work begins."""
     if path is not None:
@@ -86,7 +99,7 @@ def refuse_together(**options: object) -> None:
         raise InvalidInput(Problem(" and ".join(given), "cannot be combined", remedy="run them separately"))
 
 
-Folder = Annotated[Path, typer.Argument(metavar="[FOLDER]", help="Project folder with a coe.yaml.", show_default=False)]
+Folder = Annotated[Path, typer.Argument(metavar="FOLDER", help="Project folder with a coe.yaml.", show_default=False)]
 HERE = Path(".")
 Yes = Annotated[
     bool,
@@ -139,8 +152,24 @@ def wrote(path: Path, what: str) -> None:
 
 TELL_EVERY_S = 20.0
 """Seconds between two lines about the time left, where there is no bar."""
+WARM_UP_SHARE = 0.25
+WARM_UP_S = 60.0
+"""The time left is shown after this share of a step, or after this time."""
 SHOW_ACTIVITY_AFTER_S = 2.0
 """The age of a command from which a terminal shows its steps of unknown length."""
+
+
+def _can_predict_end(step: str, done_share: float, elapsed_s: float) -> bool:
+    """Return whether a step's pace so far predicts its end. At first, loading and compiling dominate that pace."""
+    return not isinstance(step, UnevenStep) and (done_share >= WARM_UP_SHARE or elapsed_s >= WARM_UP_S)
+
+
+class _TimeLeftColumn(TimeRemainingColumn):
+    """The time left, once it can be predicted."""
+
+    def render(self, task: Task) -> Text:
+        is_known = _can_predict_end(task.fields["step"], task.percentage / 100, task.elapsed or 0.0)
+        return super().render(task) if is_known else Text()
 
 
 class _Progress(Progress):
@@ -167,7 +196,7 @@ def steps() -> Iterator[Callable[[str, int, int], None]]:
         TextColumn("{task.description}", markup=False),
         BarColumn(complete_style="blue", finished_style="blue"),
         MofNCompleteColumn(),
-        TimeRemainingColumn(),
+        _TimeLeftColumn(),
         TextColumn("{task.fields[detail]}", markup=False),
     )
     with quiet_solver(), _Progress(*columns, console=console, transient=True, disable=not console.is_terminal) as bar:
@@ -187,16 +216,21 @@ def steps() -> Iterator[Callable[[str, int, int], None]]:
                     (*bar.activities, Spinner("line", f"{step} …")) if done < total else bar.activities[:-1]
                 )
                 return
-            (step, _, detail), now_s = step.partition("\t"), time.monotonic()
-            began_s, before = began.setdefault(step, (now_s, done))
+
+            name, _, detail = step.partition("\t")
+            now_s = time.monotonic()
+            began_s, before = began.setdefault(name, (now_s, done))
             if not console.is_terminal and before < done < total and now_s - max(told_s, began_s) >= TELL_EVERY_S:
-                told_s, left_s = now_s, (now_s - began_s) * (total - done) / (done - before)
-                say(f"  {done / total:.0%}, {datetime.timedelta(seconds=round(left_s))} left{detail and f', {detail}'}")
-            if step not in tasks:
-                tasks[step] = bar.add_task(step, total=total, detail=detail)
+                told_s = now_s
+                left = datetime.timedelta(seconds=round((now_s - began_s) * (total - done) / (done - before)))
+                forecast = f"{left} left" if _can_predict_end(step, done / total, now_s - began_s) else ""
+                say("  " + ", ".join(filter(None, [f"{done / total:.0%}", forecast, detail])))
+
+            if name not in tasks:
+                tasks[name] = bar.add_task(name, total=total, detail=detail, step=step)
                 if not console.is_terminal:
-                    say(f"{step} …")
-            bar.update(tasks[step], completed=done, total=total, visible=done < total, detail=detail)
+                    say(f"{name} …")
+            bar.update(tasks[name], completed=done, total=total, visible=done < total, detail=detail, step=step)
 
         yield advance
 

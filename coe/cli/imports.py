@@ -34,7 +34,7 @@ def profiles(
             help="timm, mlperf, mlperf-log, batch-latency, perf-analyzer, vllm, yaml, or package.module:reader",
         ),
     ],
-    paths: Annotated[list[Path], typer.Argument(metavar="FILE...", help="Input files, plain or .gz.")],
+    paths: Annotated[list[Path], typer.Argument(metavar="FILE", help="Input files, plain or .gz.")],
     out: Out = Path("profiles.yaml"),
     day: Day = None,
     source: Source = None,
@@ -116,7 +116,7 @@ def profiles(
 
 
 def speeds(
-    paths: Annotated[list[Path], typer.Argument(metavar="FILE...", help="JSON results for one server, plain or .gz.")],
+    paths: Annotated[list[Path], typer.Argument(metavar="FILE", help="JSON results for one server, plain or .gz.")],
     accelerator: Annotated[
         str, typer.Option("--accelerator", help="The server's GPU, such as L40S, or CPU, such as CPU-c7i.")
     ],

@@ -74,13 +74,15 @@ class _Verbs(TyperGroup):
 @cache
 def _command(name: str, definition: Any) -> Any:
     """Return the command for a function or a Typer application. Typer is slow to read their signatures."""
+    from coe.cli.console import PlainHelpCommand, with_common_flags
+
     if isinstance(definition, typer.Typer):
+        for subcommand in definition.registered_commands:
+            subcommand.cls = PlainHelpCommand
         return typer.main.get_command(definition)
 
-    from coe.cli.console import with_common_flags
-
     app = typer.Typer(**OPTIONS)
-    app.command(name)(with_common_flags(definition))
+    app.command(name, cls=PlainHelpCommand)(with_common_flags(definition))
     return typer.main.get_command(app)
 
 
@@ -95,7 +97,8 @@ app = typer.Typer(
     name="coe",
     cls=_Verbs,
     help="Reduce inference cost with model cascades: cheap models answer first and escalate uncertain queries to a larger one.",
-    epilog="Start with `coe init`. Exit codes: 0 success, 1 runtime error, 2 invalid file or usage, 3 no feasible plan, 4 "
+    epilog="\b\nTo start:\n  coe init try-it && cd try-it && coe check\n  serve run coe.serve:app project=.\n\n"
+    "Exit codes: 0 success, 1 runtime error, 2 invalid file or usage, 3 no feasible plan, 4 "
     "SLO or limit violated, 5 not certified, 6 too many failed rows, 130 interrupted.",
     no_args_is_help=True,
     **OPTIONS,

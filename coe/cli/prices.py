@@ -36,12 +36,12 @@ def prices(
     kind: Annotated[
         str | None,
         typer.Argument(
-            metavar="[KIND]",
+            metavar="KIND",
             help="latest; or skypilot, gpuhunt, cloud-vm, fullstack, fullstack-serverless, litellm, llm-csv, owned, "
             "yaml, package.module:reader",
         ),
     ] = None,
-    paths: Annotated[list[Path] | None, typer.Argument(metavar="FILE...", help="Input files, plain or .gz.")] = None,
+    paths: Annotated[list[Path] | None, typer.Argument(metavar="FILE", help="Input files, plain or .gz.")] = None,
     out: Annotated[
         Path | None,
         typer.Option(

@@ -52,6 +52,7 @@ from coe.project.folder import ProjectFolder, location, showing
 from coe.storage import files
 from coe.types import Cascade, Front, Looks, Workload
 from coe.types.tables import PredictionTable
+from coe.utils.progress import UnevenStep
 
 FRONT_FILE = "front.json"
 EXPLICIT_FRONT_FILE = "written-front.json"
@@ -289,7 +290,7 @@ class Cascades:
             space,
             max_class_loss=workload.max_class_loss,
             claim=workload.claim,
-            progress=lambda done, total: project.progress("searching cascades", done, total),
+            progress=partial(project.progress, UnevenStep("searching cascades")),
             allow_expensive=pays_for_accuracy and workload.limits_loss,
         )
 

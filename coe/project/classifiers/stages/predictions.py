@@ -44,6 +44,7 @@ from coe.project.classifiers.stages.row_outputs import RowOutputs, run_models
 from coe.project.classifiers.stages.self_contained import is_self_contained, packages_fingerprint
 from coe.project.folder import ProjectFolder, announce, location
 from coe.storage import files
+from coe.utils.progress import UnevenStep
 from coe.types import Member, Pool
 from coe.types.notes import Note, dump_notes, load_notes, with_code
 from coe.types.strata import Strata
@@ -236,7 +237,8 @@ class Predictions:
         """Run the models on all rows. If one is from the Hub, they first run on a sample for early results."""
         project = self._project
         data = self._students.data
-        progress = partial(project.progress, "running the models")
+        step = "running the models"
+        progress = partial(project.progress, step if len(pool.members) == 1 else UnevenStep(step))
 
         prompted_models.check_replies(project, pool, data)
 
@@ -257,7 +259,8 @@ class Predictions:
         for sentence in hub_models.early_results(preflight, len(data), workload):
             announce(project, sentence)
 
-        return run_models(project, pool, data, preflight.by_time(pool, progress), checkpoint, known=preflight.table)
+        by_time = preflight.by_time(pool, partial(project.progress, step))
+        return run_models(project, pool, data, by_time, checkpoint, known=preflight.table)
 
     def _checkpointer(
         self, reused: PredictionTable | None, fingerprints: Mapping[str, str]

@@ -56,6 +56,7 @@ from coe.storage import files
 from coe.students.training import text_encoder_recipe
 from coe.types import Member, Offer, Pool, Profile, Profiles
 from coe.types.observations import ObservedTiming
+from coe.utils.progress import UnevenStep
 
 TIMED_REQUESTS = (MIN_RUNS + WARM_UP_RUNS) * sum(BATCH_SIZES)
 """The number of requests that timing a hosted model takes."""
@@ -68,7 +69,7 @@ NOISE_FACTOR = 1.25
 SIMILAR_ROWS_FACTOR = 1.5
 """A paid measurement stays valid for other rows whose length and CPU time are within this factor."""
 
-_PROFILING = "profiling the models"
+_PROFILING = UnevenStep("profiling the models")
 _BRIEF_S = 0.1
 
 
