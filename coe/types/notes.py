@@ -148,6 +148,7 @@ TipCode = Literal[
     "fast_preprocessing",
     "more_rows",
     "simpler_cascade",
+    "newer_defaults",
     "tip_from_earlier_release",
 ]
 InfoCode = Literal[
