@@ -1,17 +1,23 @@
-"""A failure of the machine ends a round before its test."""
+"""Rounds on a failing machine, and in folders whose files are linked or lost."""
 
 import errno
+import shutil
 from unittest import mock
 
 import pytest
 
 import coe
+from coe.project.classifiers.live.data_key import with_data
 from coe.students.ngrams import Ngrams
 from coe.students.recipe import UnsuitableModel
+from coe.students.sentence_encoder import SentenceEncoder
 from tests.life.machine import ROUND
 from tests.life.test_readers import full_disk
+from tests.life.world import edit_settings
 
 pytestmark = pytest.mark.slow
+
+ORIGINAL_DATA = {"file": "rows.csv", "classes": ["bad", "good"]}
 
 
 def spent_tests(folder):
@@ -61,3 +67,30 @@ def test_a_round_writes_through_a_link_to_the_settings(world):
 
     assert (folder / "coe.yaml").is_symlink()
     assert ".coe/recent" in target.read_text()
+
+
+def test_a_student_that_could_never_be_downloaded_does_not_end_a_round(world, monkeypatch):
+    folder = world.start(has_student=True)
+    settings = folder / "coe.yaml"
+    settings.write_text(settings.read_text().replace("- ngrams\n", f"- ngrams\n- {SentenceEncoder.name}\n"))
+    monkeypatch.setattr(SentenceEncoder, "train", train := mock.Mock(side_effect=coe.Unavailable("no network")))
+
+    assert "The round used" in world.run(folder, ROUND).text
+    assert train.called
+
+
+@pytest.mark.parametrize("remedy", ["a new round", "the original data"])
+def test_the_upgrade_page_recovers_a_project_that_has_lost_its_rows(world, remedy):
+    folder = world.start(has_student=False, is_retrained=True)
+    shutil.rmtree(folder / ".coe/recent")
+    assert world.run(folder, "plan").exit_code == 2
+
+    if remedy == "a new round":
+        assert world.run(folder, "check").exit_code == 0
+        edit_settings(folder, "promise", differs="at most 18% from large")
+        assert "Replacing the running cascade" in world.run(folder, ROUND).text
+    else:
+        (folder / "coe.yaml").write_text(with_data((folder / "coe.yaml").read_text(), ORIGINAL_DATA))
+        assert world.run(folder, "check").exit_code == 0
+
+    assert world.run(folder, "plan").exit_code == 0

@@ -40,6 +40,8 @@ READERS = {
     "coe plan --what-if": command("plan --what-if p99=4s"),
     "coe simulate": command("simulate --seconds 20 --json"),
     "coe report": command("report --all --json"),
+    "coe report --focus": command("report --focus"),
+    "coe plan --json": lambda folder: run(folder, "plan", "--json").json()["cost"],
     "predict": method("predict", texts(50, seed=0), view=list),
     "check": method("check", view=lambda check: check.plan.cost),
     "plan": method("plan", view=lambda plan: (plan.cascade, plan.placements)),
