@@ -115,7 +115,7 @@ def follow_init(folder: Path, fresh: DataSet, load: str) -> None:
     proposed = proposal(folder)
     assert proposed is not None
     busy = re.sub(r"load: \{.*?\}", f"load: {load}", proposed)
-    variants = {"unchanged": proposed, load: busy, "without each_class": busy.replace("each_class: auto, ", "")}
+    variants = {"unchanged": proposed, load: busy, "without each_class": busy.replace("p99:", "each_class: null, p99:")}
 
     table = None
     for title, settings in variants.items():

@@ -186,6 +186,7 @@ def measure(
         write(folder)
 
         settings = folder / "coe.yaml"
+        settings.write_text(re.sub(r"(?m)^defaults:.*\n", "", settings.read_text()))  # earlier releases lack the key
         if is_lazy:
             settings.write_text(f"{settings.read_text()}lazy_advice: true\n")
 

@@ -292,7 +292,7 @@ class CascadeClassifier(ClassifierMixin, BaseEstimator):  # type: ignore[misc]  
         check_is_fitted(self)
         return mlflow_options(self.named_estimators_.values())
 
-    def save(self, folder: str | Path, *, strict: bool = False) -> Path:
+    def save(self, folder: str | Path, *, strict: bool = False, defaults: int | None = None) -> Path:
         """Write a project that `coe.open` reads and `coe up` serves: coe.yaml, the estimators and the held-out rows.
 
         Every estimator is reloaded first, and compared with the one in memory on the held-out rows.
@@ -304,6 +304,7 @@ class CascadeClassifier(ClassifierMixin, BaseEstimator):  # type: ignore[misc]  
         Args:
             folder: The project folder. It is created if necessary.
             strict: Whether to raise and write nothing, instead of warning, if a reloaded estimator fails or differs.
+            defaults: The table of defaults for a new coe.yaml. Pass 2 for a new project.
 
         Returns:
             The path of the folder.
@@ -331,7 +332,7 @@ class CascadeClassifier(ClassifierMixin, BaseEstimator):  # type: ignore[misc]  
             confidence=self.confidence,
             is_label_free=self._is_label_free,
         )
-        save_project(folder, self.named_estimators_, x, data, content, guarantee, strict=strict)
+        save_project(folder, self.named_estimators_, x, data, content, guarantee, strict=strict, defaults=defaults)
 
         assert self.cascade_.certificate is not None  # even the reference model alone has one
         record_spent_error_budget(folder, self.cascade_.certificate.looks)

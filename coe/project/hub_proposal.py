@@ -75,7 +75,7 @@ def _by_task(source: Source, pinned: dict[str, Any], classes: Sequence[str]) -> 
             comments.append("`reply_start` begins its reply. Remove it for a guard, or if your own requests have none.")
         saved_dtype = config.get("dtype") or config.get("torch_dtype")
         precision = {"precision": saved_dtype} if saved_dtype in ("float16", "bfloat16") else {}
-        return HubModel(entry | precision | prompt | words | {"decoding": "greedy"}, tuple(comments))
+        return HubModel(entry | precision | prompt | words, tuple(comments))
 
     source.check_task()
     if any(str(label).lower().startswith("entail") for label in (config.get("id2label") or {}).values()):

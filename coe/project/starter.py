@@ -14,8 +14,10 @@ import numpy as np
 
 from coe.errors import InvalidInput, Problem
 from coe.project.file import FILE
+from coe.project.folder import _default_name
 from coe.project.proposal import hub_proposal, proposal
 from coe.storage import files
+from coe.storage.parsing import flow_yaml
 
 POINTS = 3000
 
@@ -27,27 +29,37 @@ def write_proposal(folder: Path, model: str | None = None) -> str | None:
 
     text = proposal(folder) if model is None else hub_proposal(folder, model)
     if text is not None:
+        text = _name_line(folder) + text
         folder.mkdir(parents=True, exist_ok=True)
         files.write_text(folder / FILE, text)
     return text
 
 
-def write_starter(folder: Path, *, llm: bool = False) -> tuple[str, ...]:
+def write_starter(folder: Path, *, llm: bool = False, ensemble: bool = False) -> tuple[str, ...]:
     """Write the starter into a folder, which is created if need be; returns the names of its files. Existing files are kept.
 
     llm: language models behind one address, with a program that plays them, so that no key is needed.
+    ensemble: the manual's project, which plans the same models as an ensemble on two GPU types.
     """
     if llm:
         example = resources.files("deployments") / "language-models"
         texts = {name: (example / name).read_text(encoding="utf-8") for name in (FILE, "play.py")}
     else:
-        texts = {FILE: _stored(FILE), "models.py": _stored("models.py.txt"), "points.csv": _points()}
+        settings = _stored("ensemble.yaml" if ensemble else FILE)
+        texts = {FILE: settings, "models.py": _stored("models.py.txt"), "points.csv": _points()}
+    texts[FILE] = _name_line(folder) + texts[FILE]
+
     if there := [name for name in texts if (folder / name).exists()]:
         raise InvalidInput(Problem(str(folder / there[0]), "already exists", remedy="choose another folder"))
     folder.mkdir(parents=True, exist_ok=True)
     for name, text in texts.items():
         files.write_text(folder / name, text)
     return tuple(texts)
+
+
+def _name_line(folder: Path) -> str:
+    """Return the key `name`, so that the service stays the same if the folder is renamed or cloned."""
+    return f"name: {flow_yaml(_default_name(folder.resolve().name))}\n"
 
 
 def _stored(name: str) -> str:

@@ -204,7 +204,8 @@ def _record_line_numbers(path: Path, node: yaml.Node, key_path: KeyPath, line_nu
             name = str(key.value)
             child_path = (*key_path, name)
             key_line = key.start_mark.line + 1
-            if name in names:
+            is_project_name = path.name == "coe.yaml" and child_path == ("name",)
+            if name in names and not is_project_name:  # scripts append their own name to the file of `coe init`
                 where = f"{path}:{key_line}: {dotted(child_path)}"
                 raise InvalidInput(Problem(where, "appears twice", remedy="keep one of them"))
             names.add(name)

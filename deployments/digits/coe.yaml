@@ -1,3 +1,4 @@
+defaults: 2
 models:
   logistic:  logistic.skops
   conv:      {torch: "models:conv", weights: conv.safetensors}

@@ -1,3 +1,4 @@
+defaults: 2
 models:
   distilbert:
     transformers: distilbert/distilbert-base-uncased-finetuned-sst-2-english
@@ -14,5 +15,4 @@ cascade:            # optional: by default, coe searches
   - bart
 placement: {distilbert: T4, student-e5.float16: L4, bart: L4}  # optional too
 machines: [aws/g4dn.xlarge, aws/g6.xlarge]
-tokenization: pipelined
 promise: {differs: at most 5% from bart, p99: 2 s, load: 5000/s}

@@ -108,7 +108,7 @@ def test_the_reference_the_rare_classes_and_the_dates_are_named(tmp_path: Path) 
     content = propose(tmp_path, {"sent": pd.date_range("2026-01-01", periods=ROWS), "label": repeated("good", "bad")})
 
     assert list(content["models"]) == ["today"]
-    assert (content["promise"]["accuracy"], content["promise"]["each_class"]) == ("within 1% of today", "auto")
+    assert (content["promise"]["accuracy"], content["defaults"]) == ("within 1% of today", 2)
     assert content["data"]["time"] == "sent"
     validated_pool(tmp_path, content)
 
