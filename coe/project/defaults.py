@@ -109,7 +109,7 @@ CONTEXTUAL_KEYS = (
 """The keys without a fixed default. Any value that is written for them is a decision."""
 
 
-def validate_number(value: object) -> object:
+def validate_number(value: object) -> int:
     """Return the value of `defaults`, or raise `ValueError` if it selects no table."""
     if type(value) is int and value > NEWEST:
         raise ValueError(f"must be at most {NEWEST} in this version of coe, got {value}; upgrade coe")

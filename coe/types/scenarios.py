@@ -285,7 +285,7 @@ class ScalingSettings(Scaling):
 
     max_replicas: Annotated[PositiveCount | dict[Name, PositiveCount], _replica_limit(1)] | None = MAX_REPLICAS_OF_0_4
     """Maximum replicas per model and instance type: a number, one per model, or `null` for the planned replicas. The
-    default is `null` instead with `scaling: true`, a `min_replicas` of 0 or per model, `max_cost`,
+    default is `null` instead with `defaults: 2`, `scaling: true`, a `min_replicas` of 0 or per model, `max_cost`,
     `target_utilization`, `peak_window_s`, `node_start_s` or `rent_beyond_plan`. Otherwise, omitting this key implies
     `rent_beyond_plan: false`, so there are no standbys, and a varying load is limited to the planned replicas.
     """

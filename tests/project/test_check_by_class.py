@@ -39,8 +39,8 @@ def test_model_that_misses_a_rare_class_is_rejected_by_name(folder: Path) -> Non
         in str(check)
     )
     assert "To serve it anyway, write `accuracy: within 3% of never`." in str(check)
-    assert f"Recall of class 'fraud' ({rows} rows): 100% ({rows}) for large." in str(check)
-    assert "Recall of class 'fine'" not in str(check)
+    assert f"Recall of class 'fraud' ({rows} rows): 100% ({rows}) for large." in check.details()
+    assert "Recall of class 'fine'" not in check.details()
     assert check.plan.baseline is not None
     assert check.plan.baseline.member == "large", "a model that misses a class is no opponent either"
     assert "Rejected: never" in plan_summary(check.plan, None), "coe up says it, too"

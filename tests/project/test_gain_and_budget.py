@@ -142,7 +142,7 @@ def test_contradictions_are_refused(keys, message):
 @pytest.mark.slow
 def test_a_gain_that_costs_more_is_planned_and_its_audits_stay_silent(tmp_path):
     opened = project(tmp_path, "accuracy: at least 2 points above large", "monitoring: audits\n", small_ms=100)
-    text = str(opened.check())
+    text = opened.check().details()
 
     assert re.match(r"About \$[\d,.]+ a month more \(\d+%\) for accuracy: .* for large alone\.", text)
     assert "Certified: at least 2 points higher" in text
@@ -220,7 +220,7 @@ def test_a_budget_pays_for_the_autoscaled_month_and_sets_open_thresholds(tmp_pat
 @pytest.mark.slow
 def test_check_mentions_a_better_plan_and_plan_shows_the_trade_without_a_test(tmp_path):
     opened = project(tmp_path, "accuracy: within 2% of large")
-    (line,) = re.findall(r"more accurate than large on the test rows.*write `(.*?)`", str(opened.check()))
+    (line,) = re.findall(r"more accurate than large on the test rows.*write `(.*?)`", opened.check().details())
     table = kind_of(opened).plan(PlanOptions(has_details=True), lambda _: None).prose
 
     assert re.search(r"Rent against accuracy on [\d,]+ test rows", table)

@@ -55,7 +55,7 @@ def usd(project):
 def test_the_named_type_saves_what_was_estimated_and_the_cloud_costs_no_more(open_with):
     listed = ["aws/g6.xlarge", "aws/c7i.large"]
     check = open_with(machines=listed).check()
-    assert str(check).splitlines()[-1].startswith("next: Add aws/g4dn.xlarge to `machines`")
+    assert "\nTip: Add aws/g4dn.xlarge to `machines`" in str(check)
 
     extended = open_with(machines=[*listed, "aws/g4dn.xlarge"])
     estimated_usd = check.as_dict()["cheaper_types"]["usd_per_month"]

@@ -99,7 +99,7 @@ def test_one_cheap_model_is_audited_only_on_request_and_at_the_stated_price(tmp_
 def test_a_plan_of_one_cheap_model_has_a_shift_alert_and_the_reference_alone_has_none(tmp_path: Path) -> None:
     check = open_project(tmp_path, ONE_MODEL).check()
     assert {entry.kind for entry in check.plan.answer_profile.shares} == {"class", "confidence"}
-    assert "A shift in traffic raises an alert." in " ".join(str(check).split())
+    assert "A shift in traffic raises an alert." in check.details()
     assert open_project(tmp_path, "cascade: [large]\n").plan().answer_profile is None
 
 
@@ -146,7 +146,7 @@ def test_one_cheap_model_keeps_the_default_audits_if_they_cost_nothing(tmp_path:
     plan = project.plan()
     assert plan.cascade.unmonitored == unaudited.cascade
     assert plan.nodes == unaudited.nodes
-    assert "Audits: large rechecks" in str(project.check())
+    assert "Audits: large rechecks" in project.check().details()
     assert summarise(plan, serve(project, 6000).records).audits.verdict == "drift"
 
     pasted = open_without_labels(tmp_path, run_command(tmp_path, "plan", "--yaml").stdout)

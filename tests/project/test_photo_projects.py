@@ -91,7 +91,7 @@ def test_check_prices_fast_preprocessing_as_it_is_planned_after_opting_in(monkey
     write_graph()
     promise = PROMISE | {"load": "50/s"}
 
-    text = str(open_project("net.onnx", promise=promise).check())
+    text = open_project("net.onnx", promise=promise).check().details()
     fast = open_project("net.onnx", promise=promise, preprocessing="fast").check()
 
     estimate = re.search(r"`preprocessing: fast` .* for an estimated \$([\d,]+)", text)[1]

@@ -203,4 +203,4 @@ def test_a_gain_that_misses_the_rare_class_is_not_advertised(tmp_path):
     front = opened.front()
 
     assert front.singles[0].stats.accuracy > front.alone.stats.accuracy + 0.05
-    assert "more accurate than large" not in str(opened.check())
+    assert "more accurate than large" not in opened.check().details()

@@ -114,8 +114,8 @@ def test_check_names_the_key_that_gives_a_model_a_standby(tmp_path, machines, sc
     check = open_project(tmp_path, "1500/s", None, machines, cascade=["large"], service={"scaling": scaling}).check()
 
     assert bool(check.plan.standbys) == (remedy is None)
-    assert ("No standby for large" in str(check)) == (remedy is not None)
-    assert (remedy or "") in str(check)
+    assert ("No standby for large" in check.details()) == (remedy is not None)
+    assert (remedy or "") in check.details()
 
 
 def test_stated_memory_decides_which_gpus_can_run_a_model(tmp_path):

@@ -288,7 +288,7 @@ def test_the_plan_counts_whole_replicas(planned):
     assert placement_of(plan).servers == behind < 7
     assert plan.cost.usd_per_hour_allocation == pytest.approx(0.1785 + 0.8 * behind)
     assert f"large needs {behind:.0f} replicas at the peak (7 alone)" in str(project.check())
-    assert "which large cannot take" in str(project.check())
+    assert "which large cannot take" in project.check().details()
 
 
 @pytest.mark.slow

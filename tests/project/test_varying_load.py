@@ -77,10 +77,10 @@ def test_a_trace_sets_the_peak_the_target_and_every_figure(open_with):
 
 def test_the_check_ends_with_the_step_that_saves_most_and_leaves_details_to_the_plan(open_with):
     check = open_with("{mean: 1500/s, peak: 6000/s}").check()
-    *lines, last = str(check).splitlines()
 
-    assert any(line.startswith("Add aws/") for line in lines)
-    assert last.startswith("next: Autoscaling")
+    assert "\nTip: Autoscaling" in str(check)
+    assert "Add aws/" in check.details()
+    assert "Add aws/" not in str(check)
     assert "above capacity" in check.details()
     assert "above capacity" not in str(check)
 

@@ -68,7 +68,7 @@ def test_the_reduced_cascades_spend_none_of_the_main_error_budget(project):
 def test_check_says_what_each_loss_costs(project):
     check = project.check()
 
-    assert "Without small, middle or other, a certified cascade escalates" in str(check)
+    assert "Without small, middle or other, a certified cascade escalates" in check.details()
     outages = json.loads(json.dumps(check.as_dict()))["voter_outages"]
     assert [(outage["without"], outage["certified"], outage["bottleneck"]) for outage in outages] == [
         ([voter], True, "large") for voter in VOTERS
@@ -119,7 +119,7 @@ def test_a_last_tier_without_room_is_said_to_be_too_small(tmp_path):
     assert outage.utilization == pytest.approx(
         LOAD_PER_S * voter_loss.LARGE_S / replicas(check.plan)["large"], rel=0.05
     )
-    assert "large cannot take within the SLO: at the peak, some get 503" in str(check)
+    assert "large cannot take within the SLO: at the peak, some get 503" in check.details()
 
 
 def test_a_budget_has_no_limit_to_certify_a_reduced_cascade_against(tmp_path):
@@ -127,7 +127,7 @@ def test_a_budget_has_no_limit_to_certify_a_reduced_cascade_against(tmp_path):
     check = project_with(tmp_path, promise).check()
 
     assert [outage.cascade for outage in check.plan.outages] == [None] * 3
-    assert "no cascade is certified" in str(check)
+    assert "no cascade is certified" in check.details()
 
 
 def test_replies_ledger_alert_and_report_name_the_absent_voter(project, tmp_path):

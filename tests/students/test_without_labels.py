@@ -171,14 +171,14 @@ def test_audits_are_on_by_default_and_can_be_turned_off(folder):
 
     project = changed(folder, "timings:", "cascade: [student-mlp, large]\ntimings:")
     assert audits(project)["usd_per_hour"] == pytest.approx(0.02 * project.plan().cost.usd_per_hour_allocation)
-    assert "Audits: large rechecks" in str(project.check())
+    assert "Audits: large rechecks" in project.check().details()
     assert audits(changed(folder, "timings:", "service: {audits: null}\ntimings:")) is None
 
 
 def test_a_student_alone_is_audited_unless_that_is_turned_off(folder):
     alone = coe.open(folder).check()
     assert alone.plan.cascade.unmonitored.members == ("student-mlp",)
-    assert "Audits: large rechecks" in str(alone)
+    assert "Audits: large rechecks" in alone.details()
 
     unaudited = changed(folder, "timings:", "service: {audits: null}\ntimings:").check()
     assert unaudited.plan.cascade.members == ("student-mlp",)

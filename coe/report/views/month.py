@@ -90,7 +90,8 @@ def load_warnings(plan: Plan, varying: Plan | None) -> Iterator[Note]:
             yield Note(
                 "autoscaled_baseline_cheaper",
                 f"If the load is a daily peak, {varying.baseline.in_words}, autoscaled, would cost about "
-                f"{dollars(cost.single_usd)}, less than this fixed fleet. Describe it with {_mean_and_peak(plan)}.",
+                f"{dollars(cost.single_usd)}, less than this fixed fleet. Write {_mean_and_peak(plan)}, "
+                f"and {ENABLE}.",
             )
 
     month = plan.month

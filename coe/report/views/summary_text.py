@@ -3,6 +3,7 @@
 from __future__ import annotations
 
 from collections.abc import Sequence
+from itertools import zip_longest
 
 from coe.report.formatting import align_columns
 from coe.report.money import dollars
@@ -11,13 +12,14 @@ from coe.report.summary import Summary, SummaryTier
 WIDTH = 80
 """The columns of a terminal."""
 _MIN_LIST_WIDTH = 30
+_TIER_HEADER: tuple[str, ...] = ("queries", "models", "answers", "runs on")
 
 
 def summary_lines(summary: Summary) -> list[str]:
     """Return the table of the tiers and that of the figures, with a blank line between them."""
     tiers = tier_table(summary.tiers, is_narrow=False)
     if max(map(len, tiers)) > WIDTH:
-        tiers = tier_table(summary.tiers, is_narrow=True)
+        tiers = _wrapped_tier_table(summary.tiers)
 
     figures = [(f.name, f"{f.text} {f.detail}".rstrip(), f.evidence) for f in summary.figures]
     return [*tiers, "", *align_columns(figures, "lll")]
@@ -25,11 +27,26 @@ def summary_lines(summary: Summary) -> list[str]:
 
 def tier_table(tiers: Sequence[SummaryTier], *, is_narrow: bool) -> list[str]:
     """Return a line for each tier. A narrow table shows GPU types without their instance types."""
-    rows = [("queries", "models", "answers", "runs on")]
+    rows = [_TIER_HEADER]
     for tier in tiers:
         hardware = tier.devices if is_narrow else tier.runs_on
         rows.append((f"{tier.reach:.0%}", ", ".join(tier.models), tier.answers, ", ".join(hardware)))
     return align_columns(rows, "llll")
+
+
+def _wrapped_tier_table(tiers: Sequence[SummaryTier]) -> list[str]:
+    """Return the tiers with one instance type per line, and with their models in the width that remains."""
+
+    def table(models_width: int) -> list[str]:
+        rows = [_TIER_HEADER]
+        for tier in tiers:
+            models = _wrap_list(", ".join(tier.models), models_width)
+            hardware = _wrap_list(", ".join(tier.runs_on), 0)
+            rows += zip_longest([f"{tier.reach:.0%}"], models, [tier.answers], hardware, fillvalue="")
+        return align_columns(rows, "llll")
+
+    tables = (table(width) for width in range(WIDTH, 0, -1))
+    return next((lines for lines in tables if max(map(len, lines)) <= WIDTH), table(0))
 
 
 def cost_table(summary: Summary) -> list[str]:

@@ -5,7 +5,6 @@ from __future__ import annotations
 from collections.abc import Iterator
 
 from coe.cost.model import HOURS_PER_MONTH
-from coe.errors import Command
 from coe.project.classifiers.stages.stored_results import stored_notes
 from coe.project.folder import ProjectFolder
 from coe.report.money import monthly
@@ -26,7 +25,7 @@ def daily_peak_notes(project: ProjectFolder, plan: Plan, request: PlanRequest) -
     if has_nodes_to_release(plan) and _baseline_may_win(plan):
         yield from stored_notes(project, "autoscaled-baseline", request, warnings, plan)
     if can_shrink(plan):
-        yield Note("autoscaling", f"{unpriced_autoscaling_advice(plan)} For the saving: {Command('plan', '--details')}")
+        yield Note("autoscaling", unpriced_autoscaling_advice(plan))
 
 
 def _baseline_may_win(plan: Plan) -> bool:

@@ -30,6 +30,9 @@ def headroom_notes(plans: Plans, plan: Plan, request: PlanRequest) -> Iterator[N
     if plan.observations is None or _has_autoscaling_target(plan, request):
         return
 
+    if plans.project.file.has_table_value("promise.target_utilization"):
+        return
+
     if promise.target_utilization == "auto":
         reason = obstacle(request, plan.observations) or "the SLO needs it, or a model's full batches are not measured"
         default = request.workload.target_utilisation

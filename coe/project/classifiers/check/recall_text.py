@@ -24,14 +24,29 @@ def recall_lines(plan: Plan, classes: Sequence[ClassFound]) -> Iterator[str]:
     if len(notable) > MAX_CLASSES:
         notable = [counts for counts in notable if counts.found < counts.by_reference][:MAX_CLASSES]
 
-    kind = _kind(plan)
     for counts in notable:
-        unit = "row" if counts.rows == 1 else "rows"
-        line = f"Recall of {kind} '{counts.name}' ({counts.rows:,} {unit}): {_recall_comparison(plan, counts)}"
-        if 2 * counts.found < counts.by_reference:
-            # With enough rows, a cascade that loses half of a class would have been rejected.
-            line += f"; with so few rows this may be noise, so add rows of this {kind}"
-        yield f"{line}."
+        yield _recall_line(plan, counts)
+
+
+def worst_recall_line(plan: Plan, classes: Sequence[ClassFound]) -> str:
+    """Return the recall of the first notable class that loses recall or is mostly missed. See `recall_lines`."""
+    notable = (counts for counts in classes if _is_notable(counts, classes, plan.workload))
+    weak = [counts for counts in notable if counts.found < max(counts.by_reference, counts.rows / 2)]
+    if not weak:
+        return ""
+
+    line = _recall_line(plan, weak[0])
+    return f"{line} The details have further classes." if weak[1:] else line
+
+
+def _recall_line(plan: Plan, counts: ClassFound) -> str:
+    kind = _kind(plan)
+    unit = "row" if counts.rows == 1 else "rows"
+    line = f"Recall of {kind} '{counts.name}' ({counts.rows:,} {unit}): {_recall_comparison(plan, counts)}"
+    if 2 * counts.found < counts.by_reference:
+        # With enough rows, a cascade that loses half of a class would have been rejected.
+        line += f"; with so few rows this may be noise, so add rows of this {kind}"
+    return f"{line}."
 
 
 def agreement_lines(plan: Plan, classes: Sequence[ClassFound]) -> Iterator[str]:

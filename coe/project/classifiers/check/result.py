@@ -1,7 +1,7 @@
 """The result of `coe check` for classifiers.
 
-Its text has the saving, the summary and the nodes, then the warnings, then one next step. `coe plan` prints
-`Check.overview`, and with `--details` also `Check.details`.
+Its text fits one screen: the summary, the facts to verify, the warnings and the best tip. `coe plan` prints
+`Check.overview`. With `--details`, it prints `Check.details`, which has everything else.
 
 `verdict.py` computes the result, and `note_list.py` collects its notes.
 `accuracy_text.py`, `plan_text.py`, `recall_text.py` and `cheaper_model.py` format parts of it.
@@ -22,6 +22,7 @@ from coe.project.classifiers.check.accuracy_text import (
     why_reference_alone,
 )
 from coe.project.classifiers.check.findings import CheckFindings, LabeledAccuracy
+from coe.project.classifiers.check.newer_defaults import defaults_tips, is_covered_by_tip
 from coe.project.classifiers.check.note_list import (
     all_notes,
     cost_tips,
@@ -30,11 +31,11 @@ from coe.project.classifiers.check.note_list import (
     passed_over_notes,
 )
 from coe.project.classifiers.check.notebook_view import check_html
-from coe.project.classifiers.check.outage_text import outage_lines, outages_as_dicts
+from coe.project.classifiers.check.outage_text import outages_as_dicts
 from coe.project.classifiers.check.owned_gpus import headline, owned_fleet_lines
 from coe.project.classifiers.check.paid_notes import paid_capacity_line
 from coe.project.classifiers.check.plan_text import latency_line, node_list, passed_over, placement_comparison
-from coe.project.classifiers.check.recall_text import agreement_lines, recall_lines, recall_warning
+from coe.project.classifiers.check.recall_text import agreement_lines, recall_lines, recall_warning, worst_recall_line
 from coe.project.classifiers.notes import upgraded
 from coe.report.findings.transfer import describe_transfer, planned_transfer
 from coe.report.money import against_cheapest_single, monthly, usd_range
@@ -57,12 +58,12 @@ _FLEET_CODES: tuple[NoteCode, ...] = (
     "awaiting_evidence",
     "promising_gpu",
     "cost_ceiling",
-    "no_standby",
     "deployment_replicas",
     "deployment_timing",
     "moderation_flags",
 )
 """The remarks that are shown below the nodes."""
+_AUTOSCALING_WARNINGS: tuple[NoteCode, ...] = ("autoscaled_baseline_cheaper", "fixed_fleet_loses")
 
 
 @dataclass(frozen=True)
@@ -74,22 +75,20 @@ class Check(CheckFindings):
 
     def __str__(self) -> str:
         data = "" if self.found is None else f"Data: {self.found.headline}."
-        opportunities = [note.text for note in self.notes if note.code == "more_accurate_cascade"]
-        tip = self.best_tip
 
         return _join_paragraphs(
             [self.summary_text()],
             [
                 self._labeled_accuracy_line(),
                 self.log_status,
-                *self.by_class(),
-                *opportunities,
-                self.monitoring,
+                *passed_over_notes(self),
+                self._weakest_class_line(),
+                self.monitoring if self._is_monitoring_notable() else "",
                 *self._fleet_lines(),
                 data,
             ],
             self._warning_paragraph(),
-            [f"next: {tip}"] if tip else [],
+            [f"Tip: {tip}" for tip in self._shown_tips()],
         )
 
     def __repr__(self) -> str:
@@ -135,15 +134,21 @@ class Check(CheckFindings):
         breakdown = saving_breakdown(self.plan)
         cpu_time = "" if self.cpu_time is None else f"{self.cpu_time}."
 
-        beginning = self.summary_text()
-        note_lines = [f"  - {note}" for note in self.all_notes if note.text not in beginning]
+        facts = _join_paragraphs(
+            [self.summary_text()],
+            cost_table(self.summary),
+            [] if breakdown is None else breakdown.text(),
+            [self._labeled_accuracy_line(), *self.by_class(), self.monitoring],
+            [*self.load_lines(), cpu_time],
+        )
+
+        # The line on a constant load has the advice on autoscaling.
+        notes = (note for note in self.all_notes if note.code != "autoscaling" or self.plan.month is not None)
+        note_lines = [f"  - {note}" for note in notes if note.text not in facts]
         data_lines = [] if self.found is None else [f"  {line}" for line in str(self.found).splitlines()]
 
         return _join_paragraphs(
-            [beginning],
-            cost_table(self.summary),
-            [] if breakdown is None else breakdown.text(),
-            [*self.load_lines(), cpu_time],
+            [facts],
             ["Notes", *note_lines] if note_lines else [],
             ["Data", *data_lines] if data_lines else [],
         )
@@ -307,8 +312,32 @@ class Check(CheckFindings):
             text += f" ({reference}: {labeled.reference_accuracy:.1%})"
         return f"{text}."
 
+    def _weakest_class_line(self) -> str:
+        if self.plan.workload.is_label_free:
+            return " ".join(agreement_lines(self.plan, self.classes))
+        return "" if self.recall_losses else worst_recall_line(self.plan, self.classes)
+
+    def _is_monitoring_notable(self) -> bool:
+        """Return whether audits cost extra, or are absent for a reason that the tip on `defaults` does not cover."""
+        if self.audits is None:
+            return "monitoring" not in self.newer_defaults
+        return bool(self.audits.fees_usd_per_month) or self.plan.audit_tier_usd_per_month >= 0.01
+
+    def _shown_tips(self) -> Iterator[Note]:
+        """Yield the best tip that repeats no other advice, and the tip on `defaults`."""
+        if self.refusal or self.is_choice_open:
+            return
+
+        tips = [tip for tip in cost_tips(self) if not is_covered_by_tip(self, tip)]
+        if any(warning.code in _AUTOSCALING_WARNINGS for warning in listed_warnings(self)):
+            tips = [tip for tip in tips if tip.code != "autoscaling"]
+
+        if tips:
+            yield max(tips, key=lambda tip: tip.saved_usd)
+        yield from defaults_tips(self)
+
     def _warning_paragraph(self) -> list[str]:
-        warnings = [f"  - {warning}" for warning in listed_warnings(self)]
+        warnings = [f"  - {warning}" for warning in listed_warnings(self) if not is_covered_by_tip(self, warning)]
         return ["Warnings", *warnings] if warnings else []
 
     def _fleet_lines(self) -> Iterator[str]:
@@ -321,12 +350,8 @@ class Check(CheckFindings):
             yield f"Nodes, running 24/7: {node_list(plan)}."
         yield from load_balancer_notes(plan)
         yield from (note for note in self.notes if note.code in _FLEET_CODES)
-        yield from outage_lines(plan)
         if (transfer := planned_transfer(plan)) is not None:
             yield describe_transfer(plan, transfer, " a month")
-
-        if self.cheaper_types is not None and (tip := self.cheaper_types.tip(plan)) != self.best_tip:
-            yield str(tip)
 
         unused: dict[str, list[str]] = {}
         for note in self.notes:

@@ -108,7 +108,8 @@ def monitoring_line(file: ProjectFile, plan: Plan, forecast: AuditForecast | Non
         return " ".join(filter(None, sentences))
     if not needs_monitoring(plan):
         # With `best`, a cheap model may have become the reference without the user's knowledge.
-        is_unexpected = file.asks_for_audits and file.reference == BEST and not file.cascade
+        is_requested = file.asks_for_audits and not file.has_table_value("monitoring")
+        is_unexpected = is_requested and file.reference == BEST and not file.cascade
         return f"No audits: {reference} is the most accurate model, and thus the reference." if is_unexpected else ""
 
     if not file.asks_for_audits:

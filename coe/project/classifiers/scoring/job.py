@@ -157,7 +157,11 @@ def _guarantee_notes(project: ClassifierProject, plan: Plan | None, sample: Pilo
     """Yield the warnings about rare classes and long texts that the job's certificate does not protect."""
     promise = project.file.promise
     if plan is None:
-        if promise is not None and promise.each_class == AUTO:
+        if (
+            promise is not None
+            and promise.each_class == AUTO
+            and not project.file.has_table_value("promise.each_class")
+        ):
             yield "`each_class` is not certified for a table. To use the project's cascade, add --certified."
         return
 

@@ -4,6 +4,7 @@ from __future__ import annotations
 
 from collections.abc import Sequence
 from contextlib import suppress
+from copy import copy
 from dataclasses import dataclass, replace
 from functools import partial
 
@@ -30,6 +31,8 @@ from coe.project.classifiers.stages.stored_results import (
     unless_known_infeasible,
 )
 from coe.project.classifiers.stages.timings import Timings
+from coe.project.defaults_change import KEY as DEFAULTS
+from coe.project.defaults_change import defaults_change
 from coe.project.folder import ProjectFolder, location, showing
 from coe.project.kind import Load, WhatIf
 from coe.project.offers import account_of, is_cluster
@@ -50,6 +53,7 @@ from coe.scheduler.what_if import UTILIZATION_KEYS, apply_changes
 from coe.storage import files
 from coe.types import Cascade, Plan, Pool, Prices
 from coe.types.observations import Observations, ObservedReach
+from coe.utils.progress import UnevenStep
 
 PLAN_FILE = "plan.yaml"
 UNPINNED_PLAN_FILE = "cheapest-plan.yaml"
@@ -105,6 +109,11 @@ class Plans:
 
     def request(self, cascades: Sequence[Cascade], load: Load = None, what_if: WhatIf = None) -> PlanRequest:
         """Return the project's request for a plan of these cascades, after applying the overrides."""
+        if what_if and DEFAULTS in what_if:
+            others = {key: value for key, value in what_if.items() if key != DEFAULTS}
+            request = self._with_defaults(what_if[DEFAULTS]).request(cascades, load, others)
+            return replace(request, is_hypothetical=True)
+
         project = self.project
         prices = self.pricing.deployments.at_speeds(self.prices, self.timings.profiles)
         moved, changes = split_placement(what_if or {}, [member.name for member in self.students.pool.members])
@@ -150,11 +159,17 @@ class Plans:
             is_hypothetical=load is not None or bool(what_if),
             work=WorkBudget(ADVICE_PROGRAMS),
             name=project.name,
-            progress=lambda done, total: project.progress("optimizing the placement", done, total),
+            progress=partial(project.progress, UnevenStep("optimizing the placement")),
         )
 
         is_automatic = project.file.promise is not None and project.file.promise.target_utilization == "auto"
         return self.with_automatic_target(request) if is_automatic and UTILIZATION_KEYS.isdisjoint(changes) else request
+
+    def _with_defaults(self, number: object) -> Plans:
+        """Return the plans under another table of defaults. The earlier stages keep their settings and results."""
+        project = copy(self.project)
+        project.file = defaults_change(self.project, number).settings
+        return replace(self, project=project)
 
     def with_automatic_target(self, request: PlanRequest) -> PlanRequest:
         """Return a request whose models, including the baseline's, have the target of `target_utilization: auto`."""
