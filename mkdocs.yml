@@ -125,6 +125,7 @@ nav:
           - ledger.md
           - cost-allocation.md
           - projects.md
+          - defaults.md
           - compatibility.md
   - Other uses:
       - Tables:
