@@ -42,7 +42,7 @@ def doctor(
     service = None if project is None else running(project)
     address = address or (os.environ.get("RAY_ADDRESS") if service is None else service.address)
     plan_file = None if project is None else project.cache.path("plan.yaml")
-    plan, machines = (None, []) if project is None else _planned_nodes(project)
+    plan, machines = _planned_nodes() if address and Path(FILE).exists() else (None, [])
     diagnose = partial(examine, address, plan_file=plan_file, plan=plan, machines=machines)
     if project is None or service is None:
         print(diagnose().text)
@@ -57,16 +57,19 @@ def doctor(
         print(status)
 
 
-def _planned_nodes(project: ProjectFolder) -> tuple[Plan | None, list[Offer]]:
+def _planned_nodes() -> tuple[Plan | None, list[Offer]]:
     """Return the plan that was deployed or else checked last, and the instance types that the project names."""
     from coe.errors import InvalidInput
     from coe.project.classifiers.deployment_record import RECORD_FILE, DeploymentRecord
+    from coe.project.folder import ProjectFolder
     from coe.project.offers import named_offers
     from coe.project.on_cluster import last_served
     from coe.storage import files
 
-    served = last_served(project.cache)
+    served = None
     try:
+        project = ProjectFolder(".")
+        served = last_served(project.cache)
         record = files.read(project.cache.path(RECORD_FILE), DeploymentRecord)
         return served or record.plan, named_offers(project.file, record.prices)
     except (InvalidInput, OSError):

@@ -162,7 +162,7 @@ def run(arguments: list[str]) -> int:
         return 1
     except OSError as error:  # a full disk, a folder without write permission: neither a mistake in a file nor in coe
         _trace()
-        print(f"error: {f'{error.filename}: ' if error.filename else ''}{error.strerror or error}", file=sys.stderr)
+        print(f"error: {_describe_os_error(error)}", file=sys.stderr)
         return 1
     except Exception as error:
         if hasattr(error, "show") and hasattr(error, "exit_code"):  # a usage error of the command line
@@ -187,6 +187,17 @@ def run(arguments: list[str]) -> int:
     finally:
         _forget_project()
     return code if isinstance(code, int) else 0
+
+
+def _describe_os_error(error: OSError) -> str:
+    try:
+        os.getcwd()
+    except FileNotFoundError:
+        return (
+            "the working directory has been deleted. In a Ray job, a second node on the same machine replaces the "
+            "job's folder; run the command in a folder of your own instead"
+        )
+    return f"{f'{error.filename}: ' if error.filename else ''}{error.strerror or error}"
 
 
 def _trace() -> None:

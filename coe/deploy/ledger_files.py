@@ -53,7 +53,8 @@ def fetch_ledger(folder: str, node_type: str | None, target: Path, every_line: b
     target.mkdir(parents=True, exist_ok=True)
     for node in living(ray.nodes()):
         # Only a label rules a node out: a router may run beside models on a GPU node, or on a head of any type.
-        if node.node_type and node_type and node.node_type != node_type and not node.is_head:
+        # The type of a pod begins with its label.
+        if node_type and not node_type.startswith(node.node_type) and not node.is_head:
             continue
 
         delete_expired_samples(folder, node.id, time.time())

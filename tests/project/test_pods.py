@@ -107,8 +107,11 @@ def test_two_pods_cost_one_machine_with_one_disk(project_on, form, label):
 def test_a_model_moves_to_the_node_that_has_the_cpus(project_on, form, cpus):
     groups = [HEAD, replace(SMALL_POD, cpus=cpus), Group("aws/c7i.xlarge", 1, 4)]
 
-    plan, _ = fit(deployable(project_on(groups, form, **NEEDS_CPUS)))
+    source = deployable(project_on(groups, form, **NEEDS_CPUS))
+    plan, _ = fit(source)
+    rolled_back, _ = fit(replace(source, record=source.record.with_plan(plan), results=None))
 
+    assert rolled_back == plan
     assert "small@c7i.xlarge" in {placement.deployment for placement in plan.placements}
 
 

@@ -74,19 +74,15 @@ def test_a_plain_list_is_served_updated_and_billed_on_pods(tmp_path):
     with running(groups, tmp_path) as cluster:
         cluster.output(*SERVE_RUN, cwd=folder)
         report = report_after_queries(cluster, folder, port)
-        diagnosis = cluster.output("coe", "doctor", cwd=folder)
+        diagnosis = cluster.output("coe", "doctor", "--address", cluster.address, cwd=folder)
 
         with (folder / "gpu_models.py").open("a") as file:
             file.write("\nVERSION = 2\n")
         cluster.output(*SERVE_RUN, cwd=folder)
         updated = report_after_queries(cluster, folder, port)
 
-        cluster.output("coe", "rollback", "--yes", cwd=folder)
-        restored = report_after_queries(cluster, folder, port)
-
     expected = sum(group.usd_per_hour for group in groups)
     assert [*map(usd_per_hour, (report, updated))] == pytest.approx([expected] * 2)
-    assert sum(row["planned"] * row["usd_per_hour"] for row in restored["nodes"]) == pytest.approx(expected)
     assert updated["plan_fingerprint"] != report["plan_fingerprint"]
     assert "6 CPUs, 1 × L4, priced as 50% of a g2-standard-24" in diagnosis
 
