@@ -34,6 +34,9 @@ command_folder: ContextVar[Path | None] = ContextVar("command_folder", default=N
 is_cluster_folder: ContextVar[bool] = ContextVar("is_cluster_folder", default=False)
 """Whether that folder is from `coe plan --write`. It has no data, so most commands name `PROJECT` instead."""
 PROJECT = "PROJECT"
+command_application: ContextVar[str | None] = ContextVar("command_application", default=None)
+"""The Ray Serve application that the running command has named. Proposed commands name it too."""
+_SERVICE_COMMANDS = ("check", "up", "bench", "report", "sample", "down")
 
 
 class Command:
@@ -56,14 +59,19 @@ class Command:
         reads_only_ledger = self.name == "report" and "--bench" not in self.arguments
         folder = PROJECT if is_cluster_folder.get() and not reads_only_ledger else command_folder.get()
 
-        without_folder = shlex.join(["coe", self.name, *self.arguments])
+        arguments = self.arguments
+        takes_name = self.name in _SERVICE_COMMANDS and {"--local", "--name"}.isdisjoint(arguments)
+        if takes_name and (application := command_application.get()) is not None:
+            arguments += ("--name", application)
+
+        without_folder = shlex.join(["coe", self.name, *arguments])
         if folder is None:
             return without_folder
         if not self.takes_folder:
             return f"cd {shlex.quote(str(folder))} && {without_folder}"
 
         option = ["--project"] if self.name == "score" else []
-        return shlex.join(["coe", self.name, *option, str(folder), *self.arguments])
+        return shlex.join(["coe", self.name, *option, str(folder), *arguments])
 
 
 class Remedy(str):

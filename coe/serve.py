@@ -10,11 +10,11 @@ If a config file names it, Ray calls it in a task on any node (see `coe.deploy.c
 
 # Do not add `from __future__ import annotations`: Ray Serve needs the class of a builder's argument, not a string.
 
+import dataclasses
 import os
 import sys
 from collections.abc import Callable, Iterator
 from contextlib import AbstractContextManager, contextmanager
-from dataclasses import replace
 from functools import partial
 from pathlib import Path
 from typing import TYPE_CHECKING, Any, NoReturn, TypeVar
@@ -31,6 +31,7 @@ from coe.deploy import applications, config_updates, service
 from coe.deploy.blueprint import Blueprint, check_nodes, places_for
 from coe.deploy.build import WRITTEN_IMPORT_PATH
 from coe.deploy.connection import connect, is_autoscaled, start_here
+from coe.deploy.flow import Mount
 from coe.deploy.http_proxy import running_proxy
 from coe.deploy.image import PROJECT, PROJECT_URI
 from coe.deploy.local_cluster import default_address
@@ -39,13 +40,15 @@ from coe.deploy.node_groups import FOLDER, TOKENS, TOKENS_THERE
 from coe.deploy.package import MAX_BYTES, USE_BUCKET, is_too_large, upload_readable
 from coe.deploy.package_reuse import package_digests
 from coe.deploy.run_command import ForegroundApplication, RunCommand, current_command, mount_for_command
-from coe.deploy.served_plans import find_ready_plan
+from coe.deploy.served_plans import is_ready_with
+from coe.deploy.user_application import target_application
 from coe.errors import CoeError, Command, InvalidInput, Problem, Unavailable
 from coe.project.folder import ProjectFolder
 from coe.project.foreground import record_foreground
-from coe.project.on_cluster import last_served
-from coe.project.other_applications import serves_project
+from coe.project.identity import Identity, Intent, identify_plan
+from coe.project.other_applications import announce_start, announce_update, warn_of_second_fleet
 from coe.project.running import without_http
+from coe.project.services import naming_application
 from coe.serving.app import CascadeArgs
 from coe.utils import capabilities
 
@@ -127,7 +130,9 @@ def planned(args: PlannedArgs) -> Application:
         return _build_plan(args).application()
 
 
-def _deploying(args: ProjectArgs, *, is_config: bool) -> AbstractContextManager["Deployment"]:
+def _deploying(
+    args: ProjectArgs, *, is_config: bool, command: RunCommand | None = None
+) -> AbstractContextManager["Deployment"]:
     """Enter the deployment sequence, after connecting to the cluster if necessary."""
     from coe.cli.consent import ask_first
     from coe.project.classifiers.kind import Classifiers
@@ -145,18 +150,33 @@ def _deploying(args: ProjectArgs, *, is_config: bool) -> AbstractContextManager[
         args.local = args.local or not has_cluster
 
     needs_nodes = not _waits_for_nodes(args)
-    return kind.deploying(is_local=args.local, needs_nodes=needs_nodes, is_config=is_config, notify=_notify)
+    intent = None if command is None else _intent_of(command)
+    return kind.deploying(
+        is_local=args.local, needs_nodes=needs_nodes, is_config=is_config, notify=_notify, intent=intent
+    )
+
+
+def _intent_of(command: RunCommand) -> Intent:
+    return Intent(
+        "deploy",
+        command_for=lambda name: command.text(name=name),
+        address=command.address or default_address(),
+        route_prefix=command.route_prefix,
+        is_serve_run=True,
+        may_rename=True,
+        is_temporary=(command.address or default_address()) in (None, "local"),
+    )
 
 
 def _update_project(args: ProjectArgs, entry: ServeApplicationSchema) -> Blueprint | None:
     """Carry out `serve deploy`, up to the result of `prepare_update`."""
-    with _deploying(args, is_config=True) as deployment:
+    with naming_application(entry.name), _deploying(args, is_config=True) as deployment:
         _join_proxy(deployment.blueprint)
         config_updates.check_entry(deployment.blueprint, entry)
 
-        deployment.begin()
+        deployment.begin(entry.route_prefix)
         blueprint = config_updates.prepare_update(deployment.blueprint, entry, _notify)
-        if blueprint is None and find_ready_plan(deployment.blueprint.args.plan.fingerprint()):
+        if blueprint is None and is_ready_with(entry.name, deployment.blueprint.args.plan.fingerprint()):
             deployment.finish(entry.name)
         else:
             deployment.hand_over()
@@ -165,7 +185,7 @@ def _update_project(args: ProjectArgs, entry: ServeApplicationSchema) -> Bluepri
 
 def _build_project(args: ProjectArgs) -> Blueprint:
     """Plan the project for the user's own code, which may or may not pass the application to Ray Serve."""
-    with _deploying(args, is_config=True) as deployment:
+    with naming_application(target_application()), _deploying(args, is_config=True) as deployment:
         _join_proxy(deployment.blueprint)
         deployment.hand_over()
         return deployment.blueprint
@@ -199,16 +219,16 @@ def _run_project(command: RunCommand, args: ProjectArgs) -> NoReturn:
     """Carry out `serve run coe.serve:app`."""
 
     def deploy(foreground: ForegroundApplication) -> None:
-        with _deploying(args, is_config=False) as deployment:
+        with naming_application(command.name), _deploying(args, is_config=False, command=command) as deployment:
             project = deployment.packaged.source.project
             blueprint = deployment.blueprint
 
-            is_ours = partial(serves_project, project, [blueprint.args.plan, last_served(project.cache)])
-            mount = mount_for_command(command, blueprint, applications.applications(), is_ours, replace=args.replace)
-            url = foreground.deploy(blueprint, mount, wait_for_nodes=_waits_for_nodes(args), begin=deployment.begin)
+            mount = _mount(command, blueprint, deployment.identity, replace=args.replace)
+            begin = partial(deployment.begin, mount.route_prefix, mount.replaced)
+            url = foreground.deploy(blueprint, mount, wait_for_nodes=_waits_for_nodes(args), begin=begin)
 
             deployment.finish(mount.name)
-            if (command.address or default_address()) in (None, "local"):
+            if _intent_of(command).is_temporary:
                 record_foreground(project.cache, url)
 
         _notify_ready(mount.name, url)
@@ -229,18 +249,32 @@ def _run_plan(command: RunCommand) -> NoReturn:
             rule = "has a runtime_env, which Ray Serve accepts only from the file"
             raise InvalidInput(Problem("serve.yaml", rule, remedy="run: serve run --non-blocking serve.yaml"))
 
-        def is_ours(served: applications.Served) -> bool:
-            return served.plan is not None and served.plan["name"] == args.plan.name
-
         if not ray.is_initialized():
             _connect_or_start_ray()
 
-        blueprint = replace(_build_plan(args), config=config, name=entry["name"], route_prefix=entry["route_prefix"])
-        mount = mount_for_command(command, blueprint, applications.applications(), is_ours, replace=args.replace)
+        blueprint = dataclasses.replace(
+            _build_plan(args), config=config, name=entry["name"], route_prefix=entry["route_prefix"]
+        )
+        identity = identify_plan(args.plan.name, entry["name"], command.name, _intent_of(command))
+        mount = _mount(command, blueprint, identity, replace=args.replace)
+
+        announce_update(identity, _notify)
+        announce_start(identity, mount.route_prefix, _notify)
+        warn_of_second_fleet(identity, args.plan, mount.replaced, _intent_of(command), _notify)
         url = foreground.deploy(blueprint, mount, wait_for_nodes=_waits_for_nodes(args))
         _notify_ready(mount.name, url)
 
     _run_in_foreground(command, deploy)
+
+
+def _mount(command: RunCommand, blueprint: Blueprint, identity: Identity, *, replace: bool) -> Mount:
+    name = identity.service.application
+    is_update = identity.served is not None
+    if identity.keeps_route_from(blueprint.route_prefix):
+        blueprint = dataclasses.replace(blueprint, route_prefix=None)
+    return mount_for_command(
+        command, blueprint, applications.applications(), name, is_update=is_update, replace=replace
+    )
 
 
 def _run_in_foreground(command: RunCommand, deploy: Callable[[ForegroundApplication], None]) -> NoReturn:

@@ -20,10 +20,12 @@ from coe.project.gateway.kind import Gateway
 from coe.project.kind import BenchOptions, Output, PlanOptions, ProjectKind, ReportOptions, SimulateOptions, json_text
 from coe.project.opening import kind_of
 from coe.project.quantities import increase, per_second
+from coe.project.services import naming_application
 from coe.storage import files
 from coe.types.billing import REPORT_SETTINGS
 
 AsJson = Annotated[bool, typer.Option("--json", help="Print JSON.")]
+Name = Annotated[str | None, typer.Option("--name", help="The Ray Serve application, if the project runs as several.")]
 Details = Annotated[bool, typer.Option("--details", help="Print everything, instead of one screen.")]
 
 
@@ -95,6 +97,7 @@ def check(
     svg: Annotated[
         Path | None, typer.Option("--svg", help="Write a plot of accuracy versus cost to this file.", callback=place)
     ] = None,
+    name: Name = None,
 ) -> None:
     """Estimate the monthly cost and the savings over a single model. Needs no cluster.
 
@@ -121,7 +124,8 @@ def check(
         rule = "applies to a request log, not to a project"
         raise InvalidInput(Problem("--requests-per-month", rule, str(folder), "pass the log: coe check requests.jsonl"))
     ask_first(folder, yes=yes)
-    _print(_read(folder, "coe check", lambda kind: kind.check(svg=svg, as_json=as_json), yes=yes))
+    with naming_application(name):
+        _print(_read(folder, "coe check", lambda kind: kind.check(svg=svg, as_json=as_json), yes=yes))
 
 
 def _check_log(log: Path, more: Sequence[Path], *, yes: bool, per_month: float | None) -> None:
@@ -170,6 +174,7 @@ def up(
     resume: Annotated[
         bool, typer.Option("--resume", help="End the pin of a rollback, and deploy the project's plan.")
     ] = False,
+    name: Name = None,
 ) -> None:
     """Update the plan, deploy it to a Ray cluster and print the URL. Launches no cloud instances.
 
@@ -181,10 +186,14 @@ def up(
     """
     refuse_together(rollback=rollback, resume=resume)
     ask_first(folder, yes=yes)
-    with _locked(folder, "coe up", yes=yes) as kind:
+
+    # A rollback takes the lock itself, since it may have to end an update that holds it.
+    opened = _opened(folder, yes=yes) if rollback else _locked(folder, "coe up", yes=yes)
+    with naming_application(name), opened as kind:
         deploy = partial(kind.switch_release, "rollback" if rollback else "resume") if rollback or resume else kind.up
         service = deploy(local=local, address=address, replace=replace, notify=say)
-    print(service)
+        text = str(service)
+    print(text)
 
 
 def forget(
@@ -207,19 +216,33 @@ def forget(
     )
 
 
-def down(folder: Folder = HERE) -> None:
+def down(
+    folder: Folder = HERE,
+    name: Name = None,
+    address: Annotated[
+        str | None, typer.Option("--address", help="The Ray cluster, if the project runs on several.")
+    ] = None,
+) -> None:
     """Stop what `coe up` started, and nothing else.
+
+    With --name, stop that application of the project, whichever command has deployed it.
 
     \b
     Example:
       coe down
+      coe down --name staging
     """
     from coe.project.shutdown import describe_other_service
     from coe.project.shutdown import down as end
 
-    project = ProjectFolder(folder)
-    with locked(project, "coe down"):
-        say("stopped" if end(project) else describe_other_service(project) or "nothing was running")
+    set_project(folder)
+    with naming_application(name):
+        project = ProjectFolder(folder)
+        say(
+            "stopped"
+            if end(project, address, say)
+            else describe_other_service(project, address) or "nothing was running"
+        )
 
 
 def report(
@@ -254,6 +277,7 @@ def report(
         bool, typer.Option("--differing", help="Print the audited queries that differ as CSV, to label them.")
     ] = False,
     details: Details = False,
+    name: Name = None,
 ) -> None:
     """Report the service's cost since its plan was deployed, compared with the baseline.
 
@@ -273,13 +297,14 @@ def report(
         option = "focus" if focus else "cloud_export" if exports else "month"
         refuse_together(**{option: True}, bench=benched)
         refuse_together(**{option: True}, jobs=jobs, labels=labels, differing=differing)
-        _print_statement(folder, month, exports or (), html, focus=focus, as_json=as_json)
+        with naming_application(name):
+            _print_statement(folder, month, exports or (), html, focus=focus, as_json=as_json)
         return
     from coe.project.classifiers.scoring.records import job_report
 
     if benched:  # compares with the models' answers, and makes them again where the models have changed
         ask_first(folder)
-    with _opened_for_report(folder) as kind:
+    with naming_application(name), _opened_for_report(folder) as kind:
         options = ReportOptions(html, as_json, benched, every, labels, differing, details)
         output = job_report(kind.project, as_json) if jobs else kind.report(options)
     _print(output)
@@ -473,6 +498,7 @@ def bench(
         Path | None,
         typer.Option("--requests", help="For a gateway: replay this request log instead of synthetic requests."),
     ] = None,
+    name: Name = None,
 ) -> None:
     """Load test the running service with held-out rows, at the planned load.
 
@@ -483,7 +509,7 @@ def bench(
     """
     rate_per_s = None if load is None else _number("--load", load, per_second)
     ask_first(folder)
-    with _opened(folder) as kind:
+    with naming_application(name), _opened(folder) as kind:
         output = kind.bench(BenchOptions(rate_per_s, seconds, url, token, requests))
     _print(output)
 

@@ -7,11 +7,12 @@ from typing import Annotated
 
 import typer
 
-from coe.cli.commands import _locked, _print
+from coe.cli.commands import Name, _locked, _print
 from coe.cli.consent import ask_first, is_attended
 from coe.cli.console import HERE, Folder, Yes
 from coe.errors import InvalidInput, Problem
 from coe.project.classifiers.kind import Classifiers
+from coe.project.services import naming_application
 
 
 def sample(
@@ -24,6 +25,7 @@ def sample(
         typer.Option("--labels", help="The exported sample's labels, in the columns id and label."),
     ] = None,
     yes: Yes = False,
+    name: Name = None,
 ) -> None:
     """Export the service's random sample of live inputs as a data file, or recertify on it.
 
@@ -41,7 +43,10 @@ def sample(
         raise InvalidInput(Problem("--labels", "applies only with --recertify", str(labels), "add --recertify"))
     ask_first(folder, yes=yes)
 
-    with _locked(folder, "coe sample --recertify" if recertify else "coe sample", yes=yes) as kind:
+    with (
+        naming_application(name),
+        _locked(folder, "coe sample --recertify" if recertify else "coe sample", yes=yes) as kind,
+    ):
         if not isinstance(kind, Classifiers):
             raise InvalidInput(Problem("coe sample", "applies to classifiers, not to an LLM gateway"))
         if kind.project.file.service.ledger.history_rows and not (yes or is_attended()):

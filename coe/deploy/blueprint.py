@@ -13,8 +13,7 @@ from coe.cluster import node_notes
 from coe.cluster.deployment_names import with_prefix
 from coe.cluster.nodes import Matching, Places
 from coe.deploy.http_proxy import RESTART, HttpProxy, proxy_of
-from coe.deploy.package_reuse import RuntimeEnv, reuse_packages, running_envs
-from coe.deploy.served_plans import find_router
+from coe.deploy.package_reuse import RuntimeEnv, reuse_packages, running_envs, submitted_envs, with_kept_envs
 from coe.errors import InvalidInput, Problem, Unavailable
 from coe.serving.app import CascadeArgs, application_on
 from coe.serving.occupancy import connected_nodes, match_connected
@@ -50,12 +49,11 @@ class Blueprint:
         changes = reuse_packages(self.args.plan, self.args.code, self.digests, running_envs(application), default_env)
         return replace(self, args=self.args.model_copy(update=changes))
 
-    def as_bound_update(self, prefix: str) -> Blueprint:
+    def as_bound_update(self, application: str, prefix: str) -> Blueprint:
         """Return a copy that restarts no unchanged model of a cascade that is bound on the connected cluster."""
         running: Mapping[str, RuntimeEnv] = {}
         with suppress(Unavailable):  # a Ray Serve that cannot list its applications
-            if (found := find_router(self.args.plan.name)) is not None:
-                running = with_prefix(prefix, running_envs(found[0]))
+            running = with_prefix(prefix, running_envs(application))
         changes = reuse_packages(self.args.plan, self.args.code, self.digests, running)
 
         # Any other deployment must inherit the `runtime_env` of the user's application.
@@ -63,6 +61,11 @@ class Blueprint:
         code = self.args.code | {name: changes["code"][name] for name in models}
         envs = {name: changes["runtime_envs"][name] for name in models}
         return replace(self, args=self.args.model_copy(update={"code": code, "runtime_envs": envs}))
+
+    def with_envs_of(self, application: str, prefix: str = "") -> Blueprint:
+        """Return a copy that keeps the environment variables and packages of a running application."""
+        envs = with_kept_envs(self.args.runtime_envs, with_prefix(prefix, submitted_envs(application)))
+        return replace(self, args=self.args.model_copy(update={"runtime_envs": envs}))
 
     def application(self, build_id: str = "", *, is_bound: bool = False, prefix: str = "") -> Application:
         """Build the application. See `application_on` for the arguments."""

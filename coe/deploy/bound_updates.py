@@ -56,7 +56,7 @@ Notify = Callable[[str], None]
 class DeploymentSteps(Protocol):
     """The steps that a bound project takes when its application is deployed."""
 
-    def submitting(self) -> AbstractContextManager[None]:
+    def submitting(self, application: str) -> AbstractContextManager[None]:
         """Enclose the update of the cascade, after which Ray Serve gets the whole application."""
 
     def confirm(self, application: str) -> None:
@@ -115,7 +115,7 @@ def _prepare_run(application: BuiltApplication, notify: Notify) -> None:
     try:
         for router in routers:
             steps = _steps_of(router)
-            with nullcontext() if steps is None else steps.submitting():
+            with nullcontext() if steps is None else steps.submitting(application.name):
                 _update_cascade(application, prefix_of(router.name), "serve run", notify)
     except Unavailable as error:
         raise RuntimeError(f"Deploying application {application.name} failed: {error}") from None  # as `serve.run` does
@@ -136,7 +136,7 @@ def _prepare_config_update(
     after = replace(after, deployments=with_config_overrides(after.deployments, entry))
 
     try:
-        with steps.submitting():
+        with steps.submitting(name):
             has_changed = _update_cascade(after, prefix, "serve deploy", notify)
     except Unavailable as error:
         raise RayServeException(str(error)) from None  # Ray Serve would retry the build after any other error

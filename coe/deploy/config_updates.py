@@ -44,7 +44,14 @@ def find_entry(builder: str, args: BaseModel) -> ServeApplicationSchema | None:
     for name, details in applications.serve_details().get("applications", {}).items():
         entry = details.get("deployed_app_config")
         is_building = details["status"] == "DEPLOYING" and not details["deployments"]
-        if is_building and entry and _names_builder(entry["import_path"], builder) and _has_args(entry, args):
+        is_ours = private_api.application_being_built() in (None, name)  # two entries may have the same arguments
+        if (
+            is_building
+            and is_ours
+            and entry
+            and _names_builder(entry["import_path"], builder)
+            and _has_args(entry, args)
+        ):
             return applications.config_entries().get(name)
     return None
 

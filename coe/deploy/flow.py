@@ -7,7 +7,7 @@
 
 from __future__ import annotations
 
-from collections.abc import Callable, Collection, Mapping, Sequence
+from collections.abc import Callable, Collection, Mapping
 from dataclasses import dataclass
 from typing import Any
 
@@ -48,11 +48,6 @@ class Mount:
     notes: tuple[str, ...] = ()
 
 
-def running_name(ours: Sequence[str], preferred: Sequence[str]) -> str:
-    """Return the one of a project's applications that it updates, or an empty string if it has none."""
-    return next((name for name in (*preferred, *ours) if name in ours), "")
-
-
 def choose_mount(
     running: Mapping[str, Served],
     ours: Collection[str],
@@ -80,7 +75,7 @@ def choose_mount(
     free_route = _unused("/" + route_name.strip("/").replace("+", "-"), owners)
 
     notes = []
-    if route_prefix is None and name in ours:
+    if route_prefix is None and name in ours and name in running:
         route_prefix = running[name].route_prefix
     if route_prefix is None and "/" in owners and not replace:
         route_prefix = free_route

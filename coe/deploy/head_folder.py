@@ -2,9 +2,10 @@
 
 from __future__ import annotations
 
+import math
 import time
 from collections.abc import Callable, Collection, Iterator
-from contextlib import contextmanager
+from contextlib import contextmanager, suppress
 from typing import IO, Any
 
 import ray
@@ -37,8 +38,13 @@ def folder_class() -> type:
             except Timeout:
                 return self.read(".holder", 0).decode() or "another command"
 
+            self.delete([".stop"])
             self.write(".holder", holder.encode(), 0, is_last=True)
             return ""
+
+        def request_stop(self, requester: str) -> None:
+            (self._path / ".stop").touch(0o600)
+            (self._path / ".stop").write_text(requester, encoding="utf-8")
 
         def names(self) -> list[str]:
             return [path.name for path in self._path.glob("[!.]*")]
@@ -86,14 +92,34 @@ class HeadFolder:
         """Take the lock if it is free, and return whether it was."""
         return not self._call("try_lock", holder)
 
-    def lock(self, holder: str, notify: Callable[[str], None]) -> None:
-        """Take the lock, and name each holder that this has to wait for."""
+    def lock(
+        self, holder: str, notify: Callable[[str], None], *, ends_update: bool = False, timeout_s: float = math.inf
+    ) -> None:
+        """Take the lock, and name each holder that this has to wait for.
+
+        Args:
+            holder: This command.
+            notify: Receives the holders.
+            ends_update: Whether to ask the holder to end its update; see `stop_requester`.
+            timeout_s: The time after which to return without the lock.
+        """
         named = ""
-        while other := self._call("try_lock", holder):
+        waited_s = 0.0
+        while (other := self._call("try_lock", holder)) and waited_s < timeout_s:
             if other != named:
                 notify(f"waiting for {other}, which is changing this service")
                 named = other
+                if ends_update:
+                    self._call("request_stop", holder)
+
             time.sleep(LOCK_POLL_S)
+            waited_s += LOCK_POLL_S
+
+    def stop_requester(self) -> str:
+        """Return the command that has asked the lock's holder to end its update, or an empty string."""
+        with suppress(OSError):
+            return str(self._call("read", ".stop", 0).decode())
+        return ""
 
     def names(self) -> set[str]:
         """Return the names of the files."""

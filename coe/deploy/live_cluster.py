@@ -16,6 +16,7 @@ from ray.exceptions import GetTimeoutError
 
 from coe.cluster.autoscaler import AutoscalerState, read_autoscaler
 from coe.cluster.nodes import Node, living
+from coe.deploy.cancellation import raise_if_cancelled
 from coe.deploy.pending_replicas import PendingReplicas
 from coe.deploy.room import Demand, ReplicaClaim, Resources, Room
 from coe.serving.gpu_layout import read_reservations
@@ -134,5 +135,6 @@ class LiveCluster:
 
     def pause(self, duration_s: float) -> None:
         """Wait, and report the nodes that replicas are waiting for."""
+        raise_if_cancelled()
         time.sleep(duration_s)
         self._pending.check()

@@ -28,6 +28,7 @@ from coe.deploy.deployment_packages import file_references, shares
 from coe.deploy.image import PROJECT_URI
 from coe.deploy.package import IN_IMAGE
 from coe.members.checks import self_check
+from coe.router.balancing import ROUTER
 from coe.serving.router_config import item_format
 from coe.types import Plan
 from coe.utils.capabilities import uses_private_apis
@@ -104,11 +105,7 @@ def running_envs(application: str) -> dict[str, RuntimeEnv]:
         return {}
 
     replicas = replica_counts(application)
-    return {
-        deployment.name: (deployment.ray_actor_options or {}).get("runtime_env") or {}
-        for deployment in applications.submitted_deployments(application)
-        if replicas.get(deployment.name)
-    }
+    return {name: env for name, env in submitted_envs(application).items() if replicas.get(name)}
 
 
 def reuse_packages(
@@ -147,6 +144,24 @@ def reuse_packages(
             uris[name] = uri
 
     return {"code": uris, "runtime_envs": envs}
+
+
+def submitted_envs(application: str) -> dict[str, RuntimeEnv]:
+    """Return the `runtime_env` of each of an application's deployments, whatever their status."""
+    return {
+        deployment.name: (deployment.ray_actor_options or {}).get("runtime_env") or {}
+        for deployment in applications.submitted_deployments(application)
+    }
+
+
+def with_kept_envs(envs: Mapping[str, RuntimeEnv], running: Mapping[str, RuntimeEnv]) -> dict[str, RuntimeEnv]:
+    """Add what others have set in the running deployments' `runtime_env`. A new one gets that of the router."""
+    merged = {}
+    for name, env in envs.items():
+        kept = dict(running.get(name, running.get(ROUTER, {})))
+        kept.pop("working_dir", None)
+        merged[name] = {**kept, **env, "env_vars": {**kept.get("env_vars", {}), **env.get("env_vars", {})}}
+    return merged
 
 
 def _may_stay(running: str, new: str) -> bool:

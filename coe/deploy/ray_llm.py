@@ -10,6 +10,7 @@ from pydantic import ValidationError
 
 from coe.cost import accelerators
 from coe.deploy.applications import COMPANION, applications, companions, end, send_file
+from coe.deploy.cancellation import raise_if_cancelled
 from coe.deploy.service import POLL_S, rollout
 from coe.errors import InvalidInput, Problem, Unavailable
 from coe.types import Offer
@@ -60,6 +61,7 @@ def bring_companions(
                 for name in new:  # no gateway knows them, so nothing else would end them
                     end(name)
                 raise Unavailable(f"{entry['name']}: {now.failure}")
+            raise_if_cancelled()
             time.sleep(POLL_S)
 
 

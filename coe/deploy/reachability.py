@@ -36,6 +36,15 @@ def require_answer(address: str) -> None:
         raise Unavailable(f"cannot connect to a Ray cluster at {address} ({problem})")
 
 
+def is_reachable(address: str) -> bool:
+    """Return whether `require_answer` accepts an address."""
+    try:
+        require_answer(address)
+    except Unavailable:
+        return False
+    return True
+
+
 def _speaks_grpc(address: str) -> bool:
     """Return whether the server's first frame has its settings, as HTTP/2 requires (RFC 9113, section 3.4).
 

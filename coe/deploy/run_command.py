@@ -19,7 +19,7 @@ from click.core import ParameterSource
 from coe.deploy import applications
 from coe.deploy.applications import Served
 from coe.deploy.blueprint import Blueprint
-from coe.deploy.flow import RAY_DEFAULT_NAME, Log, Mount, choose_mount, deploy_and_wait, running_name, stop_conflicts
+from coe.deploy.flow import Log, Mount, choose_mount, deploy_and_wait, stop_conflicts
 from coe.deploy.http_proxy import proxy_of, running_proxy
 from coe.errors import InvalidInput, Problem, Unavailable
 
@@ -85,26 +85,26 @@ def mount_for_command(
     command: RunCommand,
     blueprint: Blueprint,
     running: Mapping[str, Served],
-    is_ours: Callable[[Served], bool],
+    name: str,
     *,
+    is_update: bool,
     replace: bool,
 ) -> Mount:
-    """Choose the name and route prefix: from the flags, else from the project, else one that is free.
+    """Choose the route prefix: from the flags, else from the project, else one that is free.
 
     Args:
         command: The command line.
         blueprint: The project.
         running: The cluster's applications by name.
-        is_ours: Returns whether an application is an earlier version of the project.
+        name: The application's name.
+        is_update: Whether the application of that name is an earlier version of the service.
         replace: Whether applications with the same name or route prefix may be deleted.
 
     Raises:
         Unavailable: If another application has the name, or a route prefix that was asked for.
     """
     project = blueprint.args.plan.name
-    ours = [name for name, served in running.items() if is_ours(served)]
-    default_name = blueprint.name or (project if RAY_DEFAULT_NAME in running else RAY_DEFAULT_NAME)
-    name = command.name or running_name(ours, [default_name]) or default_name
+    ours = [name] if is_update else []
     route_prefix = command.route_prefix or blueprint.route_prefix
     mount = choose_mount(running, ours, name=name, route_prefix=route_prefix, project=project, replace=replace)
 
@@ -177,9 +177,7 @@ class ForegroundApplication:
         stop_conflicts(mount, self._log)
 
         plan = blueprint.args.plan.model_dump(mode="json", exclude_none=True)
-        if mount.name in applications.applications():
-            self._log(f"updating the running application {mount.name}")
-        else:
+        if mount.name not in applications.applications():
             self._name = mount.name
             self._plan = plan
 

@@ -4,6 +4,7 @@ from __future__ import annotations
 
 import time
 from collections.abc import Callable
+from dataclasses import replace
 
 import ray
 from ray.serve import Deployment
@@ -11,6 +12,8 @@ from ray.serve import Deployment
 from coe.cluster.deployment_names import SEPARATOR, planned_name
 from coe.cluster.serve_state import deployment_statuses, replica_counts
 from coe.deploy import applications
+from coe.deploy.applications import Served
+from coe.deploy.cancellation import raise_if_cancelled
 from coe.router.balancing import ROUTER
 from coe.types import Plan
 
@@ -19,9 +22,19 @@ POLL_S = 0.5
 _UNFINISHED = {"UPDATING", "DEPLOY_FAILED"}
 
 
-def application_names() -> list[str]:
-    """Return the names of the connected cluster's applications; none without a connection."""
-    return list(applications.applications()) if ray.is_initialized() else []
+def served_applications() -> dict[str, Served]:
+    """Return the connected cluster's applications, each with its plans; none without a connection."""
+    running = applications.applications() if ray.is_initialized() else {}
+    return {name: served if served.has_deployments else _with_plans(name, served) for name, served in running.items()}
+
+
+def _with_plans(application: str, served: Served) -> Served:
+    configs = [router.user_config for router in routers_of(application)]
+    if not configs:
+        return served
+
+    plan, *further = (config["plan"] for config in configs)
+    return replace(served, plan=plan, further_plans=tuple(further), is_bound="is_bound" in configs[0])
 
 
 def routers_of(application: str) -> list[Deployment]:
@@ -31,10 +44,11 @@ def routers_of(application: str) -> list[Deployment]:
     return [d for d in named if isinstance(d.user_config, dict) and "plan" in d.user_config]
 
 
-def find_router(project: str) -> tuple[str, Deployment] | None:
-    """Return the name of the application that serves a project, and the project's router in it."""
-    routers = ((name, router) for name in application_names() for router in routers_of(name))
-    return next(((name, router) for name, router in routers if router.user_config["plan"]["name"] == project), None)
+def plan_in(application: str, project: str) -> Plan | None:
+    """Return the named project's plan in an application, if it has one."""
+    served = served_applications().get(application)
+    plan = None if served is None else served.for_project(project).plan
+    return None if plan is None or plan["name"] != project else Plan.model_validate(plan)
 
 
 def prefix_in(application: str, project: str) -> str:
@@ -48,21 +62,17 @@ def plan_of(router: Deployment) -> Plan:
     return Plan.model_validate(router.user_config["plan"])
 
 
-def find_ready_plan(fingerprint: str) -> Plan | None:
-    """Return the plan with this fingerprint if an application has it, and that one's last update has succeeded."""
-    for name in application_names():
-        for plan in map(plan_of, routers_of(name)):
-            if plan.fingerprint() == fingerprint and _UNFINISHED.isdisjoint(deployment_statuses(name).values()):
-                return plan
-    return None
+def is_ready_with(application: str, fingerprint: str) -> bool:
+    """Return whether an application has the plan with this fingerprint, and its last update has succeeded."""
+    if application not in served_applications():
+        return False
+
+    has_plan = any(plan_of(router).fingerprint() == fingerprint for router in routers_of(application))
+    return has_plan and _UNFINISHED.isdisjoint(deployment_statuses(application).values())
 
 
-def wait_for_outcome(project: str, notify: Callable[[str], None]) -> None:
-    """Wait while Ray Serve deploys a project's application. There is a limit, since the caller may bring its repair."""
-    found = find_router(project)
-    if found is None:
-        return
-    application, _ = found
+def wait_for_outcome(application: str, notify: Callable[[str], None]) -> None:
+    """Wait while Ray Serve deploys an application. There is a limit, since the caller may bring its repair."""
 
     def is_deploying() -> bool:
         details = applications.serve_details().get("applications", {}).get(application, {})
@@ -74,4 +84,5 @@ def wait_for_outcome(project: str, notify: Callable[[str], None]) -> None:
     notify(f"waiting up to {OUTCOME_TIMEOUT_S:.0f} s for Ray Serve, which is still deploying {application}")
     deadline_s = time.monotonic() + OUTCOME_TIMEOUT_S
     while is_deploying() and time.monotonic() < deadline_s:
+        raise_if_cancelled()
         time.sleep(POLL_S)

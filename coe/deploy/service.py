@@ -27,6 +27,7 @@ from coe.cluster.serve_state import serve_details, statuses
 from coe.cost.catalog import bundled_catalog
 from coe.cost.machines import name_of, price_list
 from coe.deploy.build import APPLICATION
+from coe.deploy.cancellation import raise_if_cancelled
 from coe.deploy.connection import connected
 from coe.deploy.ledger_files import fetch_ledger as fetch_ledger
 from coe.deploy.pending_replicas import PendingReplicas
@@ -228,6 +229,7 @@ def wait_until_ready(
         if str(now) != told or now_s - told_s > TELL_S:
             told, told_s = str(now), now_s
             notify(told)
+        raise_if_cancelled()
         _wait_for_change(name, seen, POLL_S if now.is_complete else DETAILS_S)
 
 

@@ -12,6 +12,7 @@ from coe.cluster.nodes import living
 from coe.deploy.local_cluster import default_address
 from coe.router.balancing import ROUTER
 from coe.serving.router import BoundRouter
+from coe.utils.private_api import application_being_built
 
 
 def config_placeholder(prefix: str) -> Application | None:
@@ -34,6 +35,12 @@ def target_address() -> str | None:
     command = _serve_command()
     address = (None if command is None else command.params.get("address")) or default_address()
     return None if address == "local" else address
+
+
+def target_application() -> str | None:
+    """Return the application's name if a config file or `serve run` gives it. `serve.run` gets it only later."""
+    command = _serve_command()
+    return application_being_built() or (None if command is None else command.params.get("name"))
 
 
 def is_own_ray() -> bool:

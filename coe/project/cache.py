@@ -17,9 +17,10 @@ from typing import Any, TypeVar, cast
 from pydantic import ValidationError
 
 from coe.errors import CoeError, InvalidInput, Problem, check_version
-from coe.project.layout import ENTRIES, MANIFEST, entry_of
+from coe.project.layout import ENTRIES, MANIFEST, entry_of, is_per_service
 from coe.project.lock import LockState, hold_lock, try_lock
 from coe.project.reading import lock_reader
+from coe.project.services import Service, read_index
 from coe.storage import files
 from coe.storage.permissions import PRIVATE, private_folder
 from coe.storage.versioned import VERSION
@@ -40,6 +41,9 @@ class ProjectCache:
     the project is busy or cannot be written, and anything else waits for the lock.
     """
 
+    service: Service | None = None
+    """The service whose records `path` returns. None stands for the first one."""
+
     def __init__(self, project: Path) -> None:
         self.folder = project / FOLDER
         # One command needs most results several times, so their values stay in memory: name -> (key, value).
@@ -55,11 +59,26 @@ class ProjectCache:
     def path(self, name: str) -> Path:
         """Return the path of a file in `.coe`. It must be declared in `coe.project.layout`."""
         entry_of(name)
-        return self.folder / name
+        return (self._service_folder if is_per_service(name) else self.folder) / name
+
+    @property
+    def _service_folder(self) -> Path:
+        return self.folder if self.service is None else self.folder / self.service.subfolder
+
+    def for_service(self, service: Service | None) -> ProjectCache:
+        """Return the same folder, with the records of another service."""
+        cache = ProjectCache(self.folder.parent)
+        cache.service = service
+        return cache
+
+    def for_each_service(self) -> list[ProjectCache]:
+        """Return `for_service` for all services that have records here."""
+        further = [service for service in read_index(self.folder).services if service.subfolder]
+        return [self.for_service(service) for service in (None, *further)]
 
     def make_folder(self) -> None:
         """Create the folder, private to its owner and ignored by git, since it may hold a cluster's token."""
-        private_folder(self.folder)
+        private_folder(self._service_folder)
         gitignore = self.folder / ".gitignore"
         if not gitignore.exists():
             files.write_text(gitignore, "*\n")

@@ -12,7 +12,7 @@ from contextlib import suppress
 from pathlib import Path
 
 from coe.project.cache import Fingerprints, ProjectCache
-from coe.project.layout import DRAFT, ENTRIES, entry_of
+from coe.project.layout import DRAFT, ENTRIES, entry_of, is_per_service
 from coe.project.rounds import Rounds, merge_rounds
 from coe.storage.permissions import private_folder
 from coe.storage.versioned import read_fields, write_fields
@@ -38,6 +38,8 @@ class DraftCache(ProjectCache):
     def path(self, name: str) -> Path:
         """Return the path of the draft's copy of a file, or that of the original if it needs none."""
         is_copy = entry_of(name).is_drafted and name not in self._shared
+        if is_per_service(name) and self.service is not None and self.service.subfolder:
+            is_copy = False  # the command that settles a draft may mean another service
         return super().path(f"{DRAFT}/{name}" if is_copy else name)
 
     def store(self, name: str, inputs: Fingerprints, write: Callable[[Path], object]) -> None:
@@ -57,7 +59,7 @@ class DraftCache(ProjectCache):
         gates = [path.name for path in (self.folder.parent / GATES).glob("*")]
         write_fields(self.path(_INTENT), {"data_file": data_file, "released_until_s": released_until_s, "gates": gates})
 
-        for name in set(_DRAFTED).difference(self._shared):
+        for name in (name for name in _DRAFTED if self.path(name).is_relative_to(self.path(DRAFT))):
             source = self._original.path(name)
             if source.is_dir():
                 shutil.copytree(source, self.path(name))

@@ -11,10 +11,12 @@ from functools import cached_property, partial
 from pathlib import Path
 from typing import TYPE_CHECKING, TypeVar
 
+from coe.errors import command_application
 from coe.project.cache import ProjectCache, digest
 from coe.project.file import FILE, ProjectFile, read_project
 from coe.project.lock import LockState, hold_lock
 from coe.project.reading import Reader
+from coe.project.services import read_index
 from coe.project.upkeep import tidy, tidy_unless_busy
 from coe.types.base import NAME
 from coe.types.pool import STUDENTS
@@ -76,6 +78,7 @@ class ProjectFolder:
         self.name = self.file.name or _default_name(self.folder.resolve().name)
         self.progress: Progress = progress or _ignore_progress
         self.go_on = go_on
+        recall_service(self)
 
     def _read_file(self) -> ProjectFile:
         return read_project(self.folder)
@@ -107,6 +110,26 @@ class ProjectFolder:
         from coe.project.project_data import ProjectData  # imports the table readers
 
         return ProjectData(self.folder, tuple(self.data_files))
+
+
+def recall_service(project: ProjectFolder, address: str | None = None) -> None:
+    """Point `project.cache` at the service that a command is likely to mean, until it reaches the cluster."""
+    project.cache.service = None
+    index = read_index(project.cache.folder)
+    if not index.services:
+        return
+
+    from coe.deploy import local_cluster
+
+    if address is not None or command_application.get() or local_cluster.current(project.cache.folder) is None:
+        address = local_cluster.default_address() if address in (None, "auto") else address
+        project.cache.service = index.recall(project.name, address)
+
+
+def service_name(project: ProjectFolder) -> str:
+    """Return the name under which the project is served. A renamed folder's service keeps its first one."""
+    service = project.cache.service
+    return project.file.name or (project.name if service is None else service.project)
 
 
 @contextmanager

@@ -1,8 +1,8 @@
 """The releases that have been deployed, so that `coe up` can roll back.
 
-A *release* is a set of models with its certified cascade and its placement. `.coe/releases` has one history for
-this machine and one for clusters, so that a cluster never rolls back to a local trial. The second one is a part of the
-service's record (`coe.project.classifiers.service_record`).
+A *release* is a set of models with its certified cascade and its placement. Each service has one history for
+this machine and one for its cluster, so that a cluster never rolls back to a local trial. The second one is a part of
+the service's record (`coe.project.classifiers.service_record`).
 """
 
 from __future__ import annotations
@@ -315,8 +315,9 @@ def read_history(cache: ProjectCache, *, is_local: bool) -> History:
 def write_history(cache: ProjectCache, history: History) -> None:
     """Replace a history."""
     cache.make_folder()
-    private_folder(cache.path(RELEASES))
-    write_fields(_history_path(cache, is_local=history.is_local), history.model_dump(), HISTORY_VERSION)
+    path = _history_path(cache, is_local=history.is_local)
+    private_folder(path.parent)
+    write_fields(path, history.model_dump(), HISTORY_VERSION)
 
 
 def pinned_histories(cache: ProjectCache) -> Iterator[History]:

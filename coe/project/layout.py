@@ -18,12 +18,28 @@ LOCK_HOLDER = "lock.json"
 DRAFT = "draft"
 ROUNDS = "rounds.json"
 LAST_PIN = "last-pin.json"
+SERVICES = "services"
+SERVICE_INDEX = "services.json"
+STOP_REQUEST = "stop.json"
 EMBEDDINGS = "embeddings"
 EMBEDDED_DATA = "embedded-data.json"
 EXPORTS = "recent"
 LAST_EXPORT = f"{EXPORTS}/last.inputs"
 HISTORY_FOLDER = f"{EXPORTS}/history"
 HISTORY_FILE = f"{HISTORY_FOLDER}/rows.npz"
+
+_PER_SERVICE = (
+    "ledger",
+    "bench.json",
+    "service.json",
+    "served-plan.yaml",
+    "observations.json",
+    "ledger-load.json",
+    "releases/cluster.json",
+    "releases/local.json",
+    "releases/shared.json",
+    LAST_PIN,
+)
 
 # The files that a round adds to its export
 SETTINGS_FILE = "round.json"
@@ -108,6 +124,12 @@ ENTRIES = (
     ),
     StoreEntry(("deployment.json",), "record", "The last checked plan", "Deploying it needs the data", is_drafted=True),
     # Records of the service
+    StoreEntry(
+        (SERVICE_INDEX, f"{SERVICES}/"),
+        "record",
+        "The [services](services.md), and the records of all but the first",
+        "Only the head node and the store have their releases and costs",
+    ),
     StoreEntry(
         ("ledger/", "bench.json"),
         "record",
@@ -236,10 +258,15 @@ ENTRIES = (
         "The files to upload, and a rule that hides `.coe` from Git",
         version=None,
     ),
-    StoreEntry((LOCK, LOCK_HOLDER), "cache", "The project's lock, and who holds it"),
+    StoreEntry((LOCK, LOCK_HOLDER, STOP_REQUEST), "cache", "The project's lock, who holds it, and who wants it"),
 )
 
 _BY_PATH = {path.rstrip("/"): entry for entry in ENTRIES for path in entry.paths}
+
+
+def is_per_service(name: str) -> bool:
+    """Return whether each service of a project has its own version of a path; see `coe.project.services`."""
+    return name in _PER_SERVICE or name.partition("/")[0] in _PER_SERVICE
 
 
 def entry_of(name: str) -> StoreEntry:

@@ -15,6 +15,8 @@ from coe.ledger.reading import readers_by_plan, unwritten_notes
 from coe.ledger.stored import FROM_STORE
 from coe.project.file import ProjectFile
 from coe.project.folder import ProjectFolder
+from coe.project.layout import SERVICE_INDEX
+from coe.project.services import ServiceIndex, parse_index
 from coe.report.findings.precision import sampling_notes
 from coe.types.records import NodeSpan
 from coe.types.sums import ALL_TIME, CallSums, Period
@@ -50,6 +52,8 @@ def fetch_from_store(project: ProjectFolder, folder: Path, timeout_s: float | No
     place = project.file.service.ledger.parquet
     if place is None:
         return
+    if project.cache.service is not None:
+        place = project.cache.service.ledger_store(place)
 
     project.cache.make_folder()
     try:
@@ -59,6 +63,18 @@ def fetch_from_store(project: ProjectFolder, folder: Path, timeout_s: float | No
             _run_in_process(_FETCH_SUMS, place, str(folder / FROM_STORE), timeout_s)
     except OSError as error:
         raise Unavailable(f"service.ledger.parquet: {place} cannot be read: {error}") from None
+
+
+def index_in_store(project_name: str) -> str:
+    """Return the path of a project's index of services within the store."""
+    return f"record/{project_name}/{SERVICE_INDEX}"
+
+
+def read_store_index(project: ProjectFolder, project_name: str) -> ServiceIndex:
+    """Return the services that have a record in the project's store. Raises `OSError` or a `CoeError`."""
+    place = project.file.service.ledger.parquet
+    name = index_in_store(project_name)
+    return ServiceIndex() if place is None else parse_index(read_from_store(place, name), name)
 
 
 def read_from_store(place: str, name: str) -> bytes:

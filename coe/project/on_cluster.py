@@ -9,19 +9,24 @@ import logging
 import os
 import shutil
 import time
+from contextlib import suppress
 from dataclasses import dataclass
 from pathlib import Path
 from typing import TYPE_CHECKING
 
 from coe.deploy.local_cluster import default_address
-from coe.deploy.reachability import require_answer
-from coe.errors import Command, InvalidInput, Unavailable
+from coe.deploy.reachability import is_reachable, require_answer
+from coe.errors import CoeError, Command, InvalidInput, Problem, Unavailable, command_application
 from coe.ledger import LedgerReader, plans_in
 from coe.ledger.part import PLAN
 from coe.ledger.unwritten import UNWRITTEN
 from coe.project.deployed_files import outdated_notice
+from coe.project.folder import service_name
+from coe.project.layout import SERVICES
+from coe.project.ledgers import read_store_index
 from coe.project.retention import expire_samples
-from coe.project.running import RunningService, running
+from coe.project.running import running
+from coe.project.services import add_to_index, on_nodes, read_index
 from coe.storage import files
 from coe.storage.permissions import private_folder, private_mode
 from coe.types import Plan
@@ -52,7 +57,67 @@ class Found:
 
 def remote_ledger(project: ProjectFolder) -> str:
     """The ledger's folder on routers' machines."""
-    return f"~/.coe/{project.name}/{LEDGER}"
+    service = project.cache.service
+    return on_nodes(service_name(project), "" if service is None else service.ledger_subfolder, LEDGER)
+
+
+def follow_environment(project: ProjectFolder) -> None:
+    """Turn to the cluster of `RAY_ADDRESS` if it serves the project, although `coe up` has deployed to another one."""
+    address = os.environ.get("RAY_ADDRESS")
+    state = running(project)
+    if (
+        state is None
+        or state.where != "cluster"
+        or not address
+        or address == state.address
+        or not is_reachable(address)
+    ):
+        return
+
+    from coe.deploy.connection import connected  # imports Ray
+    from coe.project.identity import Intent, resolve_service
+
+    recalled = project.cache.service
+    with suppress(CoeError), connected(address):
+        if resolve_service(project, Intent(address=address)).served is not None:
+            return
+    project.cache.service = recalled
+
+
+def recall_named_service(project: ProjectFolder) -> None:
+    """Find the service of `--name` without its cluster, or raise `InvalidInput`."""
+    name = command_application.get()
+    if name is None or project.cache.service is not None:
+        return
+
+    service = read_index(Path(on_nodes(project.name)).expanduser()).recall(project.name, None)
+    with suppress(OSError, Unavailable):
+        service = service or read_store_index(project, project.name).recall(project.name, None)
+    if service is None:
+        raise InvalidInput(
+            Problem("--name", "must be an application of this project", name, "set RAY_ADDRESS to its cluster")
+        )
+
+    subfolder = read_index(project.cache.folder).free_subfolder(service, may_be_first=False)
+    project.cache.service = service.model_copy(update={"subfolder": subfolder})
+    project.cache.make_folder()
+    add_to_index(project.cache.folder, project.cache.service)
+
+
+def other_services_notice(project: ProjectFolder) -> str:
+    """Return a sentence on the services that a report leaves out, or an empty string if `.coe` knows of none."""
+    service = project.cache.service
+    others = [
+        f"{other.application} on {other.cluster}"
+        for other in read_index(project.cache.folder).services
+        if service is not None and other.subfolder != service.subfolder
+    ]
+    if service is None or not others:
+        return ""
+    return (
+        f"This is the application {service.application} on {service.cluster}. For {' or '.join(others)}, use `--name` "
+        "and RAY_ADDRESS."
+    )
 
 
 def remember(cache: ProjectCache, plan: Plan) -> None:
@@ -86,49 +151,59 @@ def update_command(project: ProjectFolder) -> Command:
 
 def delete_expired_inputs(project: ProjectFolder) -> None:
     """Delete the expired samples of live queries that routers left on this machine."""
-    for folder in (project.cache.path(LEDGER), Path(remote_ledger(project)).expanduser()):
+    home = Path(on_nodes(service_name(project))).expanduser()
+    for folder in (project.cache.path(LEDGER), home / LEDGER, *home.glob(f"{SERVICES}/*/{LEDGER}")):
         expire_samples(folder, time.time())
 
 
-def collect(project: ProjectFolder, *, every_line: bool = False, is_optional: bool = False) -> Found:
+def collect(
+    project: ProjectFolder, *, every_line: bool = False, is_optional: bool = False, address: str | None = None
+) -> Found:
     """Bring the served plan and the ledger from the cluster into `.coe`; of a large ledger only the sums, unless `every_line`.
 
-    The cluster is the one that `coe up` deployed on, or else the one that `serve run` would use. Without any, the ledger may
+    By default, the cluster is that of `coe up`, or else the one that `serve run` would use. Without any, the ledger may
     still be on this machine. With `is_optional`, a cluster that does not answer at once counts as unavailable.
     """
     delete_expired_inputs(project)
 
-    def from_cluster(address: str, state: RunningService | None) -> Found:
+    def from_cluster(address: str) -> Found:
         if is_optional:
             require_answer(address)
-        return _from_cluster(project, address, state, every_line)
+        return _from_cluster(project, address, every_line)
 
+    if address is not None:
+        return from_cluster(address)
+
+    follow_environment(project)
     state = running(project)
     if state is not None:
         if state.where == "cluster":
-            return from_cluster(state.address, state)
-        return _describe(project, last_served(project.cache))
+            return from_cluster(state.address)
+        if command_application.get() in (None, state.application):
+            return _describe(project, last_served(project.cache))
     if (address := default_address()) is not None:
         try:
-            return from_cluster(address, None)
+            return from_cluster(address)
         except Unavailable as error:
             if address == os.environ.get("RAY_ADDRESS"):
                 log.warning("could not fetch the records that exist only on the cluster: %s", error)
+
+    recall_named_service(project)
     _from_this_machine(project)
     return Found()
 
 
-def _from_cluster(project: ProjectFolder, address: str, state: RunningService | None, every_line: bool) -> Found:
+def _from_cluster(project: ProjectFolder, address: str, every_line: bool) -> Found:
     from coe.cluster import node_notes
     from coe.deploy import applications, service  # imports Ray
     from coe.deploy.connection import connected
     from coe.deploy.http_proxy import proxy_of
-    from coe.project.other_applications import own_application
+    from coe.project.identity import Intent, resolve_service
 
-    cache, plan = project.cache, last_served(project.cache)
+    cache = project.cache
     with connected(address):
-        served = applications.applications().get(own_application(project, plan, state))
-        served = served and served.for_project(project.name)
+        served = resolve_service(project, Intent(address=address)).served
+        plan = last_served(cache)
         if served is not None and served.plan is not None:
             before, plan = plan, Plan.model_validate(served.plan)
             if before is None or before.fingerprint() != plan.fingerprint():

@@ -3,7 +3,8 @@
 from __future__ import annotations
 
 import copy
-from collections.abc import Callable, Mapping, Sequence
+from collections.abc import Callable, Iterator, Mapping, Sequence
+from contextlib import contextmanager, nullcontext
 from functools import wraps
 from pathlib import Path
 from typing import TYPE_CHECKING, Any, Self, TypeVar, cast
@@ -15,9 +16,10 @@ from coe.project.classifiers.deployable import missing_data, recorded_deployment
 from coe.project.classifiers.project import ClassifierProject
 from coe.project.classifiers.stages.pipeline import Stages
 from coe.project.file import FILE, ProjectFile
-from coe.project.folder import Confirm, Progress, ProjectFolder, file_version, locked, run_as_reader
+from coe.project.folder import Confirm, Progress, ProjectFolder, file_version, locked, recall_service, run_as_reader
 from coe.project.kind import Load, WhatIf
 from coe.project.opening import has_self_hosted_models, kind_of
+from coe.project.services import naming_application
 
 if TYPE_CHECKING:
     from numpy.typing import NDArray
@@ -51,6 +53,18 @@ def _reading(method: MethodT) -> MethodT:
         return run_as_reader(self, f"Project.{method.__name__}", lambda: method(self, *args, **kwargs))
 
     return cast(MethodT, as_reader)
+
+
+@contextmanager
+def _addressing(project: ProjectFolder, name: str | None) -> Iterator[None]:
+    """Make one call apply to the application of a name. Later calls return to the default one."""
+    try:
+        with naming_application(name):
+            recall_service(project)
+            yield
+    finally:
+        if name is not None:
+            recall_service(project)
 
 
 class Project(ClassifierProject):
@@ -219,7 +233,7 @@ class Project(ClassifierProject):
 
     @restoring_threads()
     @_reading
-    def check(self, *, load: Load = None, what_if: WhatIf = None) -> Check | Any:
+    def check(self, *, load: Load = None, what_if: WhatIf = None, name: str | None = None) -> Check | Any:
         """Estimate the monthly cost and the savings over the baseline, like `coe check`.
 
         An explicit cascade that fails certification is still priced; the result's `refusal` then gives the reason.
@@ -228,6 +242,7 @@ class Project(ClassifierProject):
         Args:
             load: Overrides the planned load, as in `plan`.
             what_if: Overrides prices and requirements, as in `plan`.
+            name: The Ray Serve application, if the project runs as several.
 
         Returns:
             A `Check`, or a `GatewayCheck` for a gateway. Print it for a summary, or call `as_dict()` for the figures.
@@ -235,7 +250,8 @@ class Project(ClassifierProject):
         Raises:
             Infeasible: No plan meets all requirements.
         """
-        return kind_of(self).estimate(load, what_if)
+        with _addressing(self, name):
+            return kind_of(self).estimate(load, what_if)
 
     @restoring_threads()
     @_reading
@@ -334,9 +350,14 @@ class Project(ClassifierProject):
         return bind(self, local=local, wait_for_nodes=wait_for_nodes, prefix_names=prefix_names)
 
     @restoring_threads()
-    @_locking
     def up(
-        self, *, local: bool = False, address: str | None = None, rollback: bool = False, resume: bool = False
+        self,
+        *,
+        local: bool = False,
+        address: str | None = None,
+        rollback: bool = False,
+        resume: bool = False,
+        name: str | None = None,
     ) -> RunningService:
         """Deploy the plan and wait until the service is ready. Launches no cloud instances.
 
@@ -346,6 +367,7 @@ class Project(ClassifierProject):
             rollback: Deploy the previous release, with its models, plan and certificate, and pin it. Later calls
                 keep that release and log a warning.
             resume: End the pin, and deploy the project's plan.
+            name: The Ray Serve application, if the project runs as several.
 
         Returns:
             The running service; `url` is its base URL.
@@ -356,12 +378,18 @@ class Project(ClassifierProject):
         """
         if rollback and resume:
             raise InvalidInput(Problem("rollback and resume", "cannot be combined", remedy="pass one of them"))
-        if rollback or resume:
-            return kind_of(self).switch_release("rollback" if rollback else "resume", local=local, address=address)
-        return kind_of(self).up(local=local, address=address)
 
-    def report(self) -> Report | Any:
+        # A rollback takes the lock itself, since it may have to end an update that holds it.
+        with _addressing(self, name), nullcontext() if rollback else locked(self, "Project.up"):
+            if rollback or resume:
+                return kind_of(self).switch_release("rollback" if rollback else "resume", local=local, address=address)
+            return kind_of(self).up(local=local, address=address)
+
+    def report(self, *, name: str | None = None) -> Report | Any:
         """Return the service's cost report so far, with a comparison against the baseline.
+
+        Args:
+            name: The Ray Serve application, if the project runs as several.
 
         Returns:
             A `Report`, or a `RoutesReport` for a gateway. `coe report --json` prints the same.
@@ -370,10 +398,15 @@ class Project(ClassifierProject):
             InvalidInput: The classifiers have not been deployed.
             Unavailable: The gateway has written no records on this machine.
         """
-        return kind_of(self).cost_report()
+        with _addressing(self, name):
+            return kind_of(self).cost_report()
 
-    def down(self) -> bool:
+    def down(self, *, name: str | None = None, address: str | None = None) -> bool:
         """Stop what `up` started.
+
+        Args:
+            name: Stop this application of the project instead, whichever command has deployed it.
+            address: The Ray cluster's address, if the project runs on several.
 
         Returns:
             False if nothing was running.
@@ -383,8 +416,8 @@ class Project(ClassifierProject):
         # A mistake in coe.yaml must not keep the service running.
         unchanged = copy.copy(self)
         unchanged._file_version = file_version(self._file_path)
-        with locked(unchanged, "Project.down"):
-            return down(unchanged)
+        with _addressing(unchanged, name):
+            return down(unchanged, address)
 
 
 def open_project(

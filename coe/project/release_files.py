@@ -51,7 +51,8 @@ def restore_files(cache: ProjectCache, release: Release, folder: Path) -> None:
 def delete_unused_files(cache: ProjectCache) -> None:
     """Delete the copies that no release has. While a history cannot be read, all of them stay."""
     with suppress(InvalidInput, OSError):
-        histories = [read_history(cache, is_local=is_local) for is_local in (False, True)]
+        services = [cache, *cache.for_each_service()]
+        histories = [read_history(service, is_local=is_local) for service in services for is_local in (False, True)]
         used = {sha256 for history in histories for sha256 in history.used_files}
 
         for path in cache.path(STORE).iterdir():

@@ -64,8 +64,8 @@ class PrivateRows:
             partial(self._expire_history, now_s),  # after the exports, because it shows that they have a retention
         ]
         if not self.is_read_only:
-            samples = partial(expire_samples, self.cache.path("ledger"), now_s)
-            steps += [samples, self._delete_leftovers, self._expire_embeddings]
+            steps += [partial(expire_samples, cache.path("ledger"), now_s) for cache in self.cache.for_each_service()]
+            steps += [self._delete_leftovers, self._expire_embeddings]
 
         for step in steps:
             try:

@@ -28,7 +28,7 @@ from coe.project.folder import Notify, ProjectFolder
 from coe.project.load.settings import LEDGER
 from coe.project.model_files import ModelFiles
 from coe.project.running import STATE, RunningService, Where, running
-from coe.project.shutdown import down
+from coe.project.shutdown import stop_local_cluster
 from coe.storage import files
 from coe.types import Fleet, FleetNode, Offer
 from coe.types.pool import STUDENTS
@@ -137,7 +137,7 @@ def change_to(
 
 def _started(project: ProjectFolder, fleet: Fleet, notify: Notify) -> local_cluster.ClusterState:
     project.cache.make_folder()
-    down(project)  # a cluster that was started for other machines
+    stop_local_cluster(project)  # one that was started for other machines
     count = sum(n.count for n in fleet.nodes)
     notify(f"starting {count} Ray node{'s' if count > 1 else ''} on this machine")
     return local_cluster.up(fleet, project.cache.folder)

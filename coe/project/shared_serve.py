@@ -56,7 +56,7 @@ def join_serve(
         raise Unavailable(
             f"Ray Serve {' and '.join(conflicts)}. Changing that requires a restart, which would stop the application "
             f"{', '.join(sorted(others))}. To run beside it, {' and '.join(conflicts.values())}. Or stop all "
-            f"applications: {Command('up', '--replace', '--address')} {address}"
+            f"applications: {Command('up', '--replace', '--address', address)}"
         )
     for note in proxy.notes(wanted):
         notify(note)

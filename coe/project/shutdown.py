@@ -2,14 +2,19 @@
 
 from __future__ import annotations
 
+import json
 import logging
+import shlex
+from contextlib import ExitStack
 from typing import TYPE_CHECKING
 
 from coe.deploy import local_cluster
-from coe.deploy.reachability import require_answer
-from coe.errors import Unavailable
-from coe.project.on_cluster import collect, delete_expired_inputs, last_served
+from coe.deploy.reachability import is_reachable
+from coe.errors import Command, InvalidInput, Problem, Unavailable, command_application
+from coe.project.folder import Notify, recall_service
+from coe.project.on_cluster import collect, delete_expired_inputs, follow_environment
 from coe.project.running import STATE, RunningService, running
+from coe.project.stop_requests import locked_ahead, reject_several_clusters
 
 if TYPE_CHECKING:
     from coe.project.folder import ProjectFolder
@@ -17,69 +22,117 @@ if TYPE_CHECKING:
 log = logging.getLogger("coe")
 
 
-def down(project: ProjectFolder) -> bool:
-    """Stop the service that `up` started, and the cluster if `up` started that, too. False where nothing was running."""
+def down(project: ProjectFolder, address: str | None = None, notify: Notify = lambda _: None) -> bool:
+    """Stop the service that `up` started, with the cluster if it started that too. Return whether one was running.
+
+    With `--name`, it does not matter which command or clone has deployed the service.
+    """
+    recall_service(project, address)
+    reject_several_clusters(project, address, "down")
+
+    with locked_ahead(project, address, "down"):
+        if address is None:
+            follow_environment(project)
+
+        state = running(project)
+        if address is None and state is not None and not state.owns_cluster:
+            address = state.address
+        if address is None and command_application.get() is not None:
+            address = local_cluster.default_address()
+            if address is None:
+                raise InvalidInput(Problem("--name", "needs a cluster", remedy="add --address, or set RAY_ADDRESS"))
+
+        return stop_local_cluster(project) if address is None else _stop_application(project, address, notify)
+
+
+def stop_local_cluster(project: ProjectFolder) -> bool:
+    """Stop the cluster of `coe up --local` with its service, and return whether it was running."""
+    delete_expired_inputs(project)
+
     state = running(project)
-    if state is not None:
-        collect(project)
-    else:
-        delete_expired_inputs(project)
+    if state is not None and state.owns_cluster:
+        try:
+            _stop_application(project, state.address, lambda _: None)
+        except Exception as error:
+            log.warning(
+                "the service did not shut down cleanly, so its last second may be missing from the cost report: %s",
+                error,
+            )
 
-    ended = state is not None and _stopped(project, state)
+    has_stopped = local_cluster.down(project.cache.folder) > 0
     if state is None or state.owns_cluster:
-        ended = local_cluster.down(project.cache.folder) > 0
-    project.cache.path(STATE).unlink(missing_ok=True)
-    return ended
+        project.cache.path(STATE).unlink(missing_ok=True)
+    return has_stopped
 
 
-def _stopped(project: ProjectFolder, state: RunningService) -> bool:
-    """Let the service finish what it is doing and close its ledger; False where it was not running."""
+def _stop_application(project: ProjectFolder, address: str, notify: Notify) -> bool:
+    """Let a service finish its queries and close its ledger, and return whether it was running."""
     from coe.deploy import applications  # imports Ray
     from coe.deploy.connection import connected
+    from coe.project.identity import Intent, resolve_service
 
-    try:
-        with connected(state.address):
-            name = served_as(project, state)
-            return bool(name) and not applications.applications()[name].is_bound and applications.end(name)
-    except Exception as error:
-        if not state.owns_cluster:
-            raise
-        log.warning(
-            "the service did not shut down cleanly, so its last second may be missing from the cost report: %s", error
-        )
-        return False
+    with connected(address), ExitStack() as stack:
+        identity = resolve_service(project, Intent("change", lambda name: Command("down", "--name", name), address))
+        service = identity.service
+        state = running(project)
+
+        is_from_up = state is not None and state.owns_cluster == (not service.cluster)
+        has_name = service.has_default_name or (state is not None and state.application == service.application)
+        if not (is_from_up and has_name) and command_application.get() is None:
+            return False
+
+        served = None if identity.served is None or identity.served.is_bound else identity.served
+        if served is not None:
+            notify(f"stopping the {identity.describe(served.route_prefix)}")
+
+        if service.id:
+            from coe.project.classifiers.service_record import without_update
+
+            stack.enter_context(without_update(service, "coe down", notify))
+            collect(project, address=address)
+
+        has_stopped = served is not None and applications.end(service.application)
+
+    if is_from_up:
+        project.cache.path(STATE).unlink(missing_ok=True)
+    return has_stopped
 
 
 def served_as(project: ProjectFolder, state: RunningService) -> str:
-    """The name of the application that serves this project on the connected cluster; empty where none does."""
-    from coe.project import other_applications
+    """Return the name of the project's application on the connected cluster, or an empty string."""
+    from coe.project.identity import Intent, resolve_service
 
-    return other_applications.own_application(project, last_served(project.cache), state)
+    identity = resolve_service(project, Intent(address=state.address))
+    return "" if identity.served is None else identity.service.application
 
 
-def describe_other_service(project: ProjectFolder) -> str:
+def describe_other_service(project: ProjectFolder, address: str | None = None) -> str:
     """Name a service of the project that `down` leaves running, and say how to stop it. Empty if none is found."""
     from coe.project.foreground import find_foreground
 
     if (foreground := find_foreground(project.cache)) is not None:
         return f"{foreground}. `coe down` leaves it running; to stop it, {foreground.how_to_stop}"
 
-    address = local_cluster.default_address()
-    if address is None or not (name := _application_on(project, address)):
+    address = address or local_cluster.default_address()
+    if address is None or not is_reachable(address):
         return ""
-    return (
-        f"the application {name} on {address} is serving this project. `coe down` leaves it running, because another "
-        f"command or clone has deployed it. To stop it: python -c \"from ray import serve; serve.delete('{name}')\""
-    )
 
+    from coe.deploy.connection import connected  # imports Ray
+    from coe.project.identity import Intent, resolve_service
 
-def _application_on(project: ProjectFolder, address: str) -> str:
     try:
-        require_answer(address)
-        from coe.deploy.connection import connected  # imports Ray
-        from coe.project.other_applications import own_application
-
         with connected(address):
-            return own_application(project, last_served(project.cache), None)
+            identity = resolve_service(project, Intent(address=address))
     except Unavailable:
         return ""
+    if identity.served is None:
+        return ""
+
+    name = identity.service.application
+    stop: object = Command("down", "--name", name, "--address", address)
+    if identity.served.is_bound:
+        stop = shlex.join(["python", "-c", f"from ray import serve; serve.delete({json.dumps(name)})"])
+    return (
+        f"the application {name} on {address} is serving this project. `coe down` leaves it running, because another "
+        f"command or clone has deployed it. To stop it: {stop}"
+    )

@@ -6,10 +6,10 @@ import time
 from pathlib import Path
 
 from coe.project.cache import FOLDER, ProjectCache
-from coe.project.layout import DRAFT, EMBEDDINGS, EXPORTS
+from coe.project.layout import DRAFT, EMBEDDINGS, EXPORTS, SERVICES
 from coe.project.lock import LockState, try_lock
 
-_PATTERNS = (DRAFT, EXPORTS, EMBEDDINGS, "ledger/*.inputs-*")
+_PATTERNS = (DRAFT, EXPORTS, EMBEDDINGS, "ledger/*.inputs-*", f"{SERVICES}/*/ledger/*.inputs-*")
 
 
 def tidy_unless_busy(folder: Path) -> None:

@@ -21,11 +21,13 @@ MAX_POLLS = 500
 """Ends a watcher that has missed a change."""
 
 
-def mount(running, *, flags=None, replace=False, **project):
+def mount(running, application="shop", *, flags=None, replace=False, **project):
     plan = aws_plan().model_copy(update={"name": project.get("name", "shop")})
     blueprint = Blueprint(CascadeArgs(plan=plan), places=None, **project)
     command = RunCommand("coe.serve:app", ("project=my shop",), **(flags or {}))
-    chosen = mount_for_command(command, blueprint, running, lambda served: served.plan == OURS, replace=replace)
+    name = command.name or blueprint.name or application
+    is_update = name in running and running[name].plan == OURS
+    chosen = mount_for_command(command, blueprint, running, name, is_update=is_update, replace=replace)
     return chosen.name, chosen.route_prefix, chosen.replaced
 
 
@@ -40,8 +42,8 @@ def mount(running, *, flags=None, replace=False, **project):
         pytest.param({"default": Served("/", OURS)}, ("default", "/", ()), id="an update keeps the default name"),
     ],
 )
-def test_a_project_without_settings_takes_what_is_free(running, expected):
-    assert mount(running) == expected
+def test_a_project_without_settings_takes_a_free_route(running, expected):
+    assert mount(running, expected[0]) == expected
 
 
 def test_flags_override_the_project():

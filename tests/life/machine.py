@@ -334,7 +334,7 @@ class Life(RuleBasedStateMachine):
         return answers, plan.cascade, plan.cost, bills
 
 
-def explore(world: World, *, histories: int, steps: int, first_seed: int) -> None:
+def explore(world: World, *, histories: int, steps: int, first_seed: int, machine: type = Life) -> None:
     """Run random histories. A failing one is printed as it is, because each attempt to shrink it takes seconds."""
     options = settings(
         max_examples=histories,
@@ -345,9 +345,9 @@ def explore(world: World, *, histories: int, steps: int, first_seed: int) -> Non
     )
 
     @seed(first_seed)
-    def create() -> Life:
+    def create() -> RuleBasedStateMachine:
         world.outcomes["histories"] += 1
-        return Life(world)
+        return machine(world)
 
     run_state_machine_as_test(create, settings=options)
 

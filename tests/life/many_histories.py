@@ -5,7 +5,8 @@ import os
 
 import pytest
 
-from tests.life.machine import explore
+from tests.life.machine import Life, explore
+from tests.life.team import Team
 
 pytestmark = pytest.mark.slow
 
@@ -14,6 +15,7 @@ PART_HISTORIES = min(10, HISTORIES)
 
 
 @pytest.mark.parametrize("part", range(math.ceil(HISTORIES / PART_HISTORIES)))
-def test_histories(world, part):
-    explore(world, histories=PART_HISTORIES, steps=12, first_seed=100 + part)
+@pytest.mark.parametrize("machine", [Life, Team])
+def test_histories(world, machine, part):
+    explore(world, histories=PART_HISTORIES, steps=12, first_seed=100 + part, machine=machine)
     print(dict(sorted(world.outcomes.items())))

@@ -223,6 +223,7 @@ def test_a_gateway_runs_on_the_head_with_the_functions_of_its_routes(
     heads = iter(["10.0.0.1"])
     monkeypatch.setattr(service, "head", lambda: next(heads, ""))
     monkeypatch.setattr(routes_deployment, "connected", lambda _: nullcontext())
+    use_head_folder(monkeypatch, tmp_path / ".head")
     monkeypatch.setattr(routes_deployment, "change_to", changed_at_once)
     with pytest.raises(
         Unavailable, match=r"head node is 10.0.0.1; copy this folder to 10.0.0.1 and run `coe up` there"

@@ -9,28 +9,38 @@ from typing import Any
 import pytest
 
 import coe
-from coe.deploy import applications, service
+from coe.deploy import applications, served_plans, service
 from coe.deploy.applications import FOLDER_ENV, RELEASE_ENV
 from coe.deploy.build import serve_config
 from coe.errors import InvalidInput, Unavailable
 from coe.gateway.config import serve_entry
+from coe.members.code import fingerprint
+from coe.members.shorthand import member_from
 from coe.project.gateway import deployment as routes_deployment
 from coe.project.gateway.config import gateway_config
+from coe.project.identity import Intent, resolve_service
 from coe.project.on_cluster import SERVED
 from coe.project.opening import kind_of
 from coe.project.other_applications import find_place
 from coe.project.rollout import service_of
-from coe.project.running import STATE, RunningService, running
+from coe.project.running import STATE, RunningService
 from coe.project.shared_serve import join_serve
 from coe.project.shutdown import down
 from coe.storage import files
-from coe.types import Plan
+from coe.types import Member, Plan
 from tests.project.gateway_case import project as gateway
+from tests.project.stand_in_cluster import use_head_folder
 from tests.support.fleet_case import aws_plan
 from tests.support.starter_case import write_quick_starter
 
 Details = dict[str, Any]
 CLUSTER = "10.0.0.1:6379"
+
+
+@pytest.fixture(autouse=True)
+def head(tmp_path_factory, monkeypatch):
+    use_head_folder(monkeypatch, tmp_path_factory.mktemp("heads"), lambda: CLUSTER)
+    monkeypatch.setattr(served_plans, "served_applications", applications.applications)
 
 
 def serving(monkeypatch: pytest.MonkeyPatch, *, host: str = "127.0.0.1", port: int = 8123, **found: Details) -> None:
@@ -74,10 +84,11 @@ def plan(name: str, *models: str) -> Plan:
     return found.model_copy(update={"name": name, "pool": pool})
 
 
-def place(found: coe.Project, new: Plan | None = None) -> str:
+def place(found: coe.Project) -> str:
     """The application that the project deploys there, or the message of the refusal."""
     try:
-        return find_place(found, CLUSTER, new, running(found), replace=False)
+        identity = resolve_service(found, Intent("deploy"))
+        return find_place(found, identity, CLUSTER, found.file.service.route_prefix, replace=False).name
     except Unavailable as error:
         return str(error)
 
@@ -85,7 +96,7 @@ def place(found: coe.Project, new: Plan | None = None) -> str:
 def test_a_project_has_a_place_beside_others(tmp_path: Path, monkeypatch: pytest.MonkeyPatch) -> None:
     found = project(tmp_path / "shop")
     serving(monkeypatch, hello=stranger(), second=cascade(plan("second"), "/second"), by_handle=stranger(None))
-    assert place(found, plan("shop")) == "shop"
+    assert place(found) == "shop"
 
 
 def test_where_its_route_or_name_is_taken_the_message_has_the_line_to_write(
@@ -93,7 +104,7 @@ def test_where_its_route_or_name_is_taken_the_message_has_the_line_to_write(
 ) -> None:
     found = project(tmp_path / "shop")
     serving(monkeypatch, first=cascade(plan("first")))
-    told = place(found, plan("shop"))
+    told = place(found)
     for part in (
         "serves the project first, and it already uses the route /",
         "write in coe.yaml: `service: {route_prefix: /shop}`",
@@ -101,11 +112,11 @@ def test_where_its_route_or_name_is_taken_the_message_has_the_line_to_write(
         f"coe up --replace --address {CLUSTER}",
     ):
         assert part in told
-    assert place(project(tmp_path / "second/shop", route="/shop"), plan("shop")) == "shop", "the line works"
+    assert place(project(tmp_path / "second/shop", route="/shop")) == "shop", "the line works"
     serving(monkeypatch, shop=stranger())
-    assert "the application shop, and it is also named shop" in place(found, plan("shop"))
-    assert "write in coe.yaml: `name: shop-2`" in place(found, plan("shop"))
-    assert place(project(tmp_path / "third/shop", "shop-2"), plan("shop-2")) == "shop-2"
+    assert "the application shop, and it is also named shop" in place(found)
+    assert "write in coe.yaml: `name: shop-2`" in place(found)
+    assert place(project(tmp_path / "third/shop", "shop-2")) == "shop-2"
 
 
 def test_a_route_must_be_a_path(tmp_path: Path) -> None:
@@ -115,44 +126,51 @@ def test_a_route_must_be_a_path(tmp_path: Path) -> None:
     assert project(tmp_path / "right", route="/teams/shop-2").file.service.route_prefix == "/teams/shop-2"
 
 
+def plan_with(name: str, model: Member, /, **changes: object) -> Plan:
+    """A plan of this name, with one further model."""
+    found = plan(name)
+    pool = found.pool.model_copy(update={"members": (*found.pool.members, model.model_copy(update=changes))})
+    return found.model_copy(update={"pool": pool})
+
+
 @pytest.mark.parametrize(
-    ("name", "served", "new", "is_ours"),
+    ("name", "served_name", "changes", "is_ours"),
     [
-        ("", plan("shop"), plan("shop"), True),
-        ("", plan("laptop-folder", "a", "b"), plan("shop", "a", "c"), True),
-        ("", plan("laptop-folder", "a", "b"), plan("shop", "c", "d"), False),
-        ("", plan("shop", "a", "b"), plan("shop", "c", "d"), False),
-        ("tickets", plan("tickets", "a"), plan("tickets", "b"), True),
-        ("tickets", plan("shop", "a"), plan("tickets", "a"), False),
-    ],
-    ids=[
-        "again",
-        "a copy elsewhere",
-        "other models",
-        "a folder of that name",
-        "by name, all models new",
-        "a named copy",
+        pytest.param("", "shop", {}, True, id="again"),
+        pytest.param("", "laptop-folder", {}, True, id="a copy elsewhere"),
+        pytest.param("", "laptop-folder", {"sha256": "0" * 64}, False, id="other models"),
+        pytest.param("", "laptop-folder", {"model": "distilbert/sst2"}, False, id="a model of a hub"),
+        pytest.param("", "laptop-folder", {"model": "", "weights": "s3://m/w.onnx"}, False, id="a model in a bucket"),
+        pytest.param("", "shop", {"sha256": "0" * 64}, True, id="a new version"),
+        pytest.param("", "shop", {"sha256": "0" * 64, "name": "theirs"}, False, id="a folder of that name"),
+        pytest.param("tickets", "tickets", {"sha256": "0" * 64, "name": "old"}, True, id="by name, all models new"),
+        pytest.param("tickets", "shop", {}, False, id="a named copy"),
     ],
 )
 def test_a_project_is_known_by_its_name_and_without_one_by_its_models(
-    tmp_path: Path, monkeypatch: pytest.MonkeyPatch, name: str, served: Plan, new: Plan, is_ours: bool
+    tmp_path, monkeypatch, name, served_name, changes, is_ours
 ) -> None:
     found = project(tmp_path / "shop", name)
+    found.file = found.file.model_copy(update={"models": {"mine": found.file.models["large"]}})
+    model = member_from("mine", found.file.models["mine"], found.folder)
+    served = plan_with(served_name, model, **{"sha256": fingerprint(model, found.folder)} | changes)
+
     for details in (cascade(served), from_file({"args": {"plan": served.model_dump(mode="json")}})):
         serving(monkeypatch, coe=details)
-        assert (place(found, new) == "coe") == is_ours, "it goes on under the name that it has there"
+        assert (place(found) == "coe") == is_ours, "it goes on under the name that it has there"
 
 
-def test_models_that_anybody_may_have_say_nothing_of_a_project(tmp_path: Path, monkeypatch: pytest.MonkeyPatch) -> None:
-    public = [{"model": "distilbert/sst2", "weights": None}, {"model": "", "weights": "s3://models/resnet.safetensors"}]
-    for changes in public:
-        both = []
-        for name in ("theirs", "shop"):
-            found = plan(name, "a")
-            members = (found.pool.members[0].model_copy(update=changes),)
-            both.append(found.model_copy(update={"pool": found.pool.model_copy(update={"members": members})}))
-        serving(monkeypatch, theirs=cascade(both[0]))
-        assert "the project theirs" in place(project(tmp_path / str(changes["weights"])[:2] / "shop"), both[1])
+@pytest.mark.parametrize(
+    ("name", "taken", "expected"), [("", "hello", "default"), ("", "default", "shop"), ("a", "b", "a")]
+)
+def test_serve_run_takes_rays_default_name_if_it_is_free_and_the_project_has_none(
+    tmp_path, monkeypatch, name, taken, expected
+):
+    serving(monkeypatch, **{taken: stranger()})
+
+    identity = resolve_service(project(tmp_path / "shop", name), Intent("deploy", is_serve_run=True))
+
+    assert identity.service.application == expected
 
 
 def test_a_gateway_is_known_by_its_folder_or_name(tmp_path: Path, monkeypatch: pytest.MonkeyPatch) -> None:
@@ -179,10 +197,10 @@ def test_a_gateway_is_known_by_its_folder_or_name(tmp_path: Path, monkeypatch: p
 def test_the_remedy_avoids_every_name_and_route_in_use(tmp_path: Path, monkeypatch: pytest.MonkeyPatch) -> None:
     serving(monkeypatch, shop=stranger("/"), **{"shop-2": stranger("/other")})
 
-    message = place(project(tmp_path / "shop"), plan("shop"))
+    message = place(project(tmp_path / "shop"))
 
     assert "`name: shop-3` and `service: {route_prefix: /shop-3}`" in message
-    assert place(project(tmp_path / "copy", "shop-3", route="/shop-3"), plan("shop-3")) == "shop-3"
+    assert place(project(tmp_path / "copy", "shop-3", route="/shop-3")) == "shop-3"
 
 
 def test_up_ends_only_what_has_its_place_and_only_with_replace(tmp_path: Path, monkeypatch: pytest.MonkeyPatch) -> None:

@@ -14,6 +14,7 @@ from coe.deploy import head_folder
 from coe.project.classifiers import service_record
 from coe.project.classifiers.serve import verification
 from coe.project.classifiers.stages.plans import Plans
+from coe.project.identity import Intent, resolve_service
 from tests.journeys.commands import attempt, run
 from tests.project import retraining_case
 from tests.project import test_data_stays_home as private
@@ -202,12 +203,12 @@ def test_the_store_restores_the_pin_to_a_new_cluster_and_gets_no_model(shop, clu
     up(shop)
 
     assert served_notes(cluster) == "good"
-    assert [path.name for path in (tmp_path / "store").rglob("*.*")] == ["shop.json"]
+    assert {path.name for path in (tmp_path / "store").rglob("*.*")} == {"shop.json", "services.json"}
 
 
 @pytest.mark.parametrize(("text", "rule"), [("{", "is damaged"), (json.dumps({"version": 3}), "newer release")])
 def test_an_unreadable_copy_is_reported_and_kept(shop, cluster, text, rule):
-    path = cluster.head / "shop/record.json"
+    path = cluster.head / "shop/record/record.json"
     path.write_text(text)
 
     assert rule in " ".join(release_notes(shop, "second").stderr.split())
@@ -225,11 +226,11 @@ def test_the_head_gets_no_rows_and_only_private_files(tmp_path, cluster):
 
 
 @pytest.mark.parametrize("size", [0, 7, 8, 9, 24])
-def test_a_file_travels_in_parts(checked, monkeypatch, size):
+def test_a_file_travels_in_parts(monkeypatch, size):
     monkeypatch.setattr(head_folder, "PART_BYTES", 8)
     copy = io.BytesIO()
 
-    with service_record._open_head(coe.open(checked)) as head:
+    with head_folder.head_folder("~/.coe/shop/record") as head:
         head.lock("test", print)
         head.upload("file", io.BytesIO(bytes(range(size))))
         head.download("file", copy)
@@ -242,12 +243,15 @@ def test_the_second_of_two_deployments_waits_and_sees_the_first(shop, clone):
     is_waiting = threading.Event()
     seen = []
 
+    def locked_record(project, purpose, notify):
+        return service_record.locked_record(project, purpose, notify, lambda: resolve_service(project, Intent()))
+
     def deploy():
-        with service_record.locked_record(other, "serve run", lambda note: seen.append(note) or is_waiting.set()):
+        with locked_record(other, "serve run", lambda note: seen.append(note) or is_waiting.set()):
             seen.append(numbers(other.folder))
 
     second = threading.Thread(target=deploy)
-    with service_record.locked_record(coe.open(shop), "coe up", print):
+    with locked_record(coe.open(shop), "coe up", print):
         second.start()
         assert is_waiting.wait(60)
         release_notes(shop, "second")

@@ -47,11 +47,12 @@ def deploy(tmp_path, monkeypatch):
         blueprint = blueprints.Blueprint(CascadeArgs(plan=plan, code=code), AnyNode(), digests=digests)
 
         started = started_by(blueprint.as_update_of("shop").application())
-        assert started_by(blueprint.as_bound_update(PREFIX).application(is_bound=True, prefix=PREFIX)) == started
+        assert (
+            started_by(blueprint.as_bound_update("shop", PREFIX).application(is_bound=True, prefix=PREFIX)) == started
+        )
         return started
 
     monkeypatch.setattr(blueprints, "running_envs", running_envs)
-    monkeypatch.setattr(blueprints, "find_router", lambda _: ("shop", None))
     with fixed_measurements():
         yield deploy
 

@@ -15,7 +15,7 @@ from coe.project.classifiers.serve.plan_files import find_plan_file
 from coe.project.classifiers.stages.stored_baseline import baseline_solver
 from coe.project.history import pin_notice
 from coe.project.ledgers import fetch_from_store
-from coe.project.on_cluster import LEDGER, SERVED, collect
+from coe.project.on_cluster import LEDGER, SERVED, collect, other_services_notice
 from coe.report import formatting
 from coe.report.findings.notes import cluster_notes
 from coe.report.money import dollars
@@ -74,7 +74,7 @@ def report(project: ClassifierProject, *, benched: bool = False) -> Report:
         rule = "cannot be read, so the deployed plan is unknown"
         raise InvalidInput(Problem(str(served_path), rule, remedy=f"run: {Command('up')}")) from None
 
-    notes = [note for note in (service.outdated, pin_notice(project.cache)) if note]
+    notes = [note for note in (service.outdated, pin_notice(project.cache), other_services_notice(project)) if note]
     if not is_local(plan):
         notes += service.notes
 
@@ -144,7 +144,7 @@ def served_plans_in(project: ClassifierProject, period: Period) -> tuple[list[Se
         lookback_s = HOUR_S + (0.0 if plan.month is None else memory_s(plan.month.scaling))
         ledger.limit_sums_to((period[0] - lookback_s, period[1]))
         served.append(ServedPlan(plan, ledger))
-    return served, unwritten_notes(folder)
+    return served, [*unwritten_notes(folder), *filter(None, [other_services_notice(project)])]
 
 
 def is_estimate(plan: Plan) -> bool:

@@ -39,6 +39,7 @@ if TYPE_CHECKING:
     from coe.project.classifiers.project import ClassifierProject
     from coe.project.classifiers.serve.deployment import Deployment
     from coe.project.folder import Notify
+    from coe.project.identity import Intent
     from coe.project.kind import Load, WhatIf
     from coe.project.running import RunningService
     from coe.report.types import Report
@@ -61,7 +62,10 @@ class Classifiers(ProjectKind):
         project = self.project
         if isinstance(project, ClassifierProject):
             return project
-        return ClassifierProject(project.folder, project.progress, project.go_on)
+
+        results = ClassifierProject(project.folder, project.progress, project.go_on)
+        results.cache.service = project.cache.service
+        return results
 
     def actions(self) -> consent.Actions:
         return consent.of_members(self.project.folder, self.project.file)
@@ -239,14 +243,14 @@ class Classifiers(ProjectKind):
         return up(self.results, local=local, address=address, replace=replace, switch=switch, notify=notify)
 
     def deploying(
-        self, *, is_local: bool, needs_nodes: bool, is_config: bool, notify: Notify
+        self, *, is_local: bool, needs_nodes: bool, is_config: bool, notify: Notify, intent: Intent | None = None
     ) -> AbstractContextManager[Deployment]:
         """Enter the deployment sequence for `serve run`, or with `is_config` for `serve deploy`."""
         from coe.project.classifiers.serve.deployment import deploying
         from coe.project.classifiers.serve.entrance import builder_entrance
 
         entrance = builder_entrance(self.project, is_local=is_local, needs_nodes=needs_nodes, is_config=is_config)
-        return deploying(self.results, entrance, notify)
+        return deploying(self.results, entrance if intent is None else replace(entrance, intent=intent), notify)
 
     def bench(self, options: BenchOptions) -> Output:
         from coe.project.classifiers.serve.bench import bench

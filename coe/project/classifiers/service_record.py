@@ -10,15 +10,15 @@ import io
 import json
 import logging
 import os
-import socket
-from collections.abc import Iterable, Iterator
+from collections.abc import Callable, Iterable, Iterator
 from contextlib import ExitStack, contextmanager, suppress
-from pathlib import Path
+from functools import partial
+from pathlib import Path, PurePosixPath
 from typing import TYPE_CHECKING
 
 from coe.deploy.local_cluster import default_address
-from coe.deploy.reachability import require_answer
-from coe.errors import CoeError, check_version
+from coe.deploy.reachability import is_reachable, require_answer
+from coe.errors import CoeError, check_version, command_application
 from coe.project.cache import file_digest
 from coe.project.classifiers.shared_results import (
     SharedResults,
@@ -26,24 +26,29 @@ from coe.project.classifiers.shared_results import (
     collect_results,
     restore_live_plan,
 )
-from coe.project.folder import Notify, ProjectFolder, locked
+from coe.project.folder import Notify, ProjectFolder, locked, service_name
 from coe.project.history import HISTORY_VERSION, SAMPLES, History, Release, read_history, write_history
 from coe.project.layout import LAST_PIN
-from coe.project.ledgers import read_from_store, write_to_store
-from coe.project.on_cluster import SERVED
+from coe.project.ledgers import index_in_store, read_from_store, read_store_index, write_to_store
+from coe.project.on_cluster import SERVED, follow_environment, recall_named_service
 from coe.project.release_files import is_stored, store_file, stored_path
 from coe.project.rounds import Rounds, merge_rounds, read_rounds
 from coe.project.running import running
+from coe.project.services import Service, ServiceIndex, add_to_index, on_nodes, read_index
+from coe.project.stop_requests import describe_process
 from coe.storage import files
 from coe.storage.versioned import read_fields, write_fields
 from coe.types import FrozenModel
 
 if TYPE_CHECKING:
     from coe.deploy.head_folder import HeadFolder
+    from coe.project.identity import Identity
 
 log = logging.getLogger("coe")
 
 DOCUMENT = "record.json"
+STOP_TIMEOUT_S = 30.0
+"""The time for which `coe down` waits for the service's lock. A round or an older release keeps it."""
 MAX_SHARED_BYTES = 500 * 2**20
 """The size of one release's files on the head node. Larger ones stay with the clone that deployed them."""
 
@@ -65,6 +70,7 @@ class SharedRecord:
         head: The record's folder on the head node, if there is a cluster.
         store: The ledger's store, if there is one.
         notify: Receives warnings.
+        identity: The service, if there is a cluster.
 
     Attributes:
         has_new_measurements: Whether `pull` has brought measurements that no check in this folder has shown.
@@ -76,7 +82,9 @@ class SharedRecord:
         head: HeadFolder | None = None,
         store: str | None = None,
         notify: Notify = log.warning,
+        identity: Identity | None = None,
     ) -> None:
+        self.identity = identity
         self.has_new_measurements = False
         self._project = project
         self._head = head
@@ -85,17 +93,20 @@ class SharedRecord:
         self._is_merged = False
         self._on_head: ServiceRecord | None = None
         self._in_store: ServiceRecord | None = None
+        self._store_index = ServiceIndex()
+        self._store_subfolder = ""
 
     def pull(self) -> None:
         """Merge the service's copies into `.coe`."""
-        if self._head is not None:
+        if self._head is not None and self.identity is not None:
             with self._tolerating("read on the head node"):
                 content = io.BytesIO()
                 self._head.download(DOCUMENT, content)
-                self._on_head = _parse(content.getvalue(), f"{record_folder(self._project)}/{DOCUMENT}")
+                self._on_head = _parse(content.getvalue(), f"{record_folder(self.identity.service)}/{DOCUMENT}")
 
         if self._store is not None:
             with self._tolerating(f"read in {self._store}"):
+                self._locate_in_store()
                 self._in_store = _parse(read_from_store(self._store, self._name_in_store), self._name_in_store)
 
         with self._tolerating("merged into .coe"):
@@ -131,10 +142,50 @@ class SharedRecord:
                 self._head.delete(self._head.names() - {DOCUMENT, *history.used_files, *results.used_files})
                 self._on_head = record
 
-        if self._store is not None and self._in_store not in (None, record):
+        if self._store is not None and self._in_store is not None:
             with self._tolerating(f"written to {self._store}"):
-                write_to_store(self._store, self._name_in_store, content)
-                self._in_store = record
+                self._register_in_store(self._store)
+                if self._in_store != record:
+                    write_to_store(self._store, self._name_in_store, content)
+                    self._in_store = record
+
+    def stop_requester(self) -> str:
+        """Return the command of another clone that wants to end this one's update, or an empty string."""
+        return "" if self._head is None else self._head.stop_requester()
+
+    def _locate_in_store(self) -> None:
+        """Find the service's record among those that share the store."""
+        cache = self._project.cache
+        index = self._store_index = read_store_index(self._project, service_name(self._project))
+
+        # A fresh clone without a cluster must remember whose record it has read.
+        is_fresh = cache.service is None and not cache.path(SERVED).exists() and not read_index(cache.folder).services
+        if is_fresh and (recalled := index.recall(self._project.name, None)) is not None:
+            cache.service = recalled.model_copy(update={"subfolder": ""})
+            add_to_index(cache.folder, cache.service)
+
+        service = cache.service
+        if service is None or not service.id:
+            return
+
+        entry = index.find(service, is_reachable, () if self.identity is None else self.identity.others)
+        free = index.free_subfolder(service, may_be_first=not service.is_additional)
+        self._store_subfolder = free if entry is None else entry.subfolder
+
+    def _register_in_store(self, store: str) -> None:
+        service = self._project.cache.service
+        if service is None or self.identity is None or (self.identity.served is None and not service.deployed_s):
+            return
+
+        fields = {"subfolder": self._store_subfolder, "deployed_from": "", "typed_address": ""}
+        if service.model_copy(update=fields) in self._store_index.services:
+            return
+
+        # The store has no lock, and another cluster may have taken the place since `pull`.
+        self._locate_in_store()
+        entry = service.model_copy(update=fields | {"subfolder": self._store_subfolder})
+        self._store_index = self._store_index.with_service(entry)
+        write_to_store(store, index_in_store(service.project), self._store_index.to_bytes())
 
     def share_release(self, release: Release) -> None:
         """Copy the files of a release that is being deployed to the head node, without the self-check's rows."""
@@ -149,8 +200,13 @@ class SharedRecord:
         cache = self._project.cache
         history = read_history(cache, is_local=False)
 
-        # The services of several regions may share a store, but must not roll back to each other's releases.
-        is_ours = copy is self._on_head or not history.releases or history.shares_release_with(copy.history)
+        # Up to release 0.10.0, a store had one record for the services of all clusters.
+        is_indexed = any(entry.subfolder == self._store_subfolder for entry in self._store_index.services)
+        is_identified = copy is self._on_head or (is_indexed and cache.service is not None and bool(cache.service.id))
+        is_ours = is_identified or not history.releases or history.shares_release_with(copy.history)
+        if not is_ours and is_indexed:
+            self._in_store = None  # another service's, which must not be overwritten
+
         obeys_pin = history.is_pinned_here or self._project.file.service.shared_pin
         merged = history.merged(copy.history)
         merged = merged.model_copy(update={"obeys_pin": obeys_pin or merged.pinned is None})
@@ -203,7 +259,7 @@ class SharedRecord:
 
     @property
     def _name_in_store(self) -> str:
-        return f"record/{self._project.name}.json"
+        return f"{PurePosixPath('record', service_name(self._project), self._store_subfolder)}.json"
 
     @contextmanager
     def _tolerating(self, action: str) -> Iterator[None]:
@@ -222,14 +278,20 @@ def is_record_open(project: ProjectFolder) -> bool:
     return project.folder.resolve() in _open_records
 
 
-def record_folder(project: ProjectFolder) -> str:
+def record_folder(service: Service) -> str:
     """Return the record's folder on the head node."""
-    return f"~/.coe/{project.name}/record"
+    return on_nodes(service.project, service.subfolder, "record")
 
 
 @contextmanager
 def locked_record(
-    project: ProjectFolder, purpose: str, notify: Notify, *, has_cluster: bool = True, waits: bool = True
+    project: ProjectFolder,
+    purpose: str,
+    notify: Notify,
+    resolve: Callable[[], Identity] | None,
+    *,
+    waits: bool = True,
+    ends_update: bool = False,
 ) -> Iterator[SharedRecord]:
     """Lock the project and its service, merge the record into `.coe`, and publish the changes afterward.
 
@@ -237,8 +299,9 @@ def locked_record(
         project: The project.
         purpose: The command, which waiting ones show.
         notify: Receives warnings, and the name of a command that this one waits for.
-        has_cluster: Whether this process is connected to the service's cluster. Otherwise only the store has a copy.
+        resolve: Returns the service on the connected cluster. Without it, only the store has a copy.
         waits: Whether to wait for the service's lock. Otherwise a locked record is only read.
+        ends_update: Whether an update that holds that lock ends at its next wait.
     """
     with ExitStack() as stack:
         stack.enter_context(locked(project, purpose))
@@ -247,10 +310,13 @@ def locked_record(
             yield _open_records[key]
             return
 
-        head = stack.enter_context(_open_head(project)) if has_cluster else None
-        is_writer = head is None or _lock(head, purpose, notify, waits=waits)
+        identity = head = None
+        is_writer = True
+        if resolve is not None:
+            lock = partial(_lock, purpose=purpose, notify=notify, waits=waits, ends_update=ends_update)
+            identity, head, is_writer = stack.enter_context(_locked_head(resolve, lock, waits=waits))
 
-        record = SharedRecord(project, head, project.file.service.ledger.parquet, notify)
+        record = SharedRecord(project, head, project.file.service.ledger.parquet, notify, identity)
         record.pull()
         if is_writer:
             stack.callback(record.publish)
@@ -266,42 +332,80 @@ def shared_record(
 ) -> Iterator[SharedRecord]:
     """Connect to the service's cluster if it has one that answers, and enter `locked_record`."""
     with ExitStack() as stack:
-        has_cluster = False
+        resolve = None
         if (address := _service_address(project)) is not None:
             with suppress(Exception):  # Ray has many errors of its own. The command reports them with the ledger.
                 require_answer(address)
-                from coe.deploy.connection import connected  # imports Ray
+                from coe.deploy import served_plans  # imports Ray
+                from coe.deploy.connection import connected
+                from coe.project.identity import Intent, resolve_service
 
                 stack.enter_context(connected(address))
-                has_cluster = True
+                served_plans.served_applications()  # Ray Serve may be unable to list them
+                resolve = partial(resolve_service, project, Intent(address=address))
 
-        yield stack.enter_context(locked_record(project, purpose, notify, has_cluster=has_cluster, waits=waits))
+        if resolve is None:
+            recall_named_service(project)
+        yield stack.enter_context(locked_record(project, purpose, notify, resolve, waits=waits))
+
+
+@contextmanager
+def without_update(service: Service, purpose: str, notify: Notify) -> Iterator[None]:
+    """End a service's waiting update, which would start it again, and keep others from beginning."""
+    with _open_head(service) as head:
+        with suppress(OSError):  # a read-only disk
+            head.lock(describe_process(purpose), notify, ends_update=True, timeout_s=STOP_TIMEOUT_S)
+        yield
+
+
+@contextmanager
+def _locked_head(
+    resolve: Callable[[], Identity], lock: Callable[[HeadFolder], bool], *, waits: bool
+) -> Iterator[tuple[Identity, HeadFolder, bool]]:
+    """Yield a service, its folder on the head node, and the result of `lock`."""
+    identity = resolve()
+    while True:
+        folder = record_folder(identity.service)
+        with _open_head(identity.service) as head:
+            is_writer = lock(head)
+            if waits and identity.served is None:  # the previous holder may have started this service, or another
+                identity = resolve()
+
+            if record_folder(identity.service) == folder:
+                yield identity, head, is_writer
+                return
 
 
 def _service_address(project: ProjectFolder) -> str | None:
-    if (state := running(project)) is not None:
-        return state.address if state.where == "cluster" else None
+    follow_environment(project)
+    state = running(project)
+    if state is not None and state.where == "cluster":
+        return state.address
+    if command_application.get() is not None:
+        return default_address()
+    if state is not None:
+        return None
 
-    is_on_this_machine = Path(record_folder(project)).expanduser().parent.exists()
+    is_on_this_machine = Path(on_nodes(service_name(project))).expanduser().exists()
     may_be_deployed = is_on_this_machine or project.cache.path(SERVED).exists() or "RAY_ADDRESS" in os.environ
     return default_address() if may_be_deployed else None
 
 
 @contextmanager
-def _open_head(project: ProjectFolder) -> Iterator[HeadFolder]:
+def _open_head(service: Service) -> Iterator[HeadFolder]:
     from coe.deploy.head_folder import head_folder  # imports Ray
 
-    with head_folder(record_folder(project)) as head:
+    with head_folder(record_folder(service)) as head:
         yield head
 
 
-def _lock(head: HeadFolder, purpose: str, notify: Notify, *, waits: bool) -> bool:
+def _lock(head: HeadFolder, purpose: str, notify: Notify, *, waits: bool, ends_update: bool) -> bool:
     """Take the service's lock, and return whether this command may publish."""
-    holder = f"`{purpose}` (process {os.getpid()} on {socket.gethostname()})"
+    holder = describe_process(purpose)
     try:
         if not waits:
             return head.try_lock(holder)
-        head.lock(holder, notify)
+        head.lock(holder, notify, ends_update=ends_update)
     except OSError as error:  # The head's disk may be read-only, and the store can still have its copy.
         notify(_warning("locked on the head node", error))
     return True

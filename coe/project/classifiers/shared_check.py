@@ -5,11 +5,9 @@ from __future__ import annotations
 from contextlib import suppress
 from dataclasses import replace
 
-from coe.cascade.certificates import is_certified_on
-from coe.cascade.certify import CERTIFICATION_SPLIT
 from coe.errors import CoeError
-from coe.members.code import fingerprint
 from coe.project.classifiers.check.result import Check
+from coe.project.classifiers.check.served_version import changed_models
 from coe.project.classifiers.deployable import has_live_data, missing_data, recorded_deployment
 from coe.project.classifiers.live.observing import observe_service
 from coe.project.classifiers.live.refutation import live_evidence
@@ -69,13 +67,9 @@ def _is_served_version(project: ClassifierProject) -> bool:
     if served is None:
         return False
 
-    current = {member.name: fingerprint(member, project.folder) for member in project.pool.members}
     listed_types = {offer.node_type for offer in project.prices.offers}
-    return (
-        all(current.get(name) == served.pool.member(name).sha256 for name in served.cascade.members)
-        and all(placement.node_type in listed_types for placement in served.placements)
-        and is_certified_on(served.cascade.unmonitored, project.predictions().split(CERTIFICATION_SPLIT))
-    )
+    has_types = all(placement.node_type in listed_types for placement in served.placements)
+    return has_types and not changed_models(project, project.stages, served)
 
 
 def _recorded_check(project: ClassifierProject) -> Check:

@@ -172,5 +172,5 @@ def _own_live_plan(project: ProjectFolder) -> DeploymentRecord | None:
 
 def _write_results(cache: ProjectCache, results: SharedResults) -> None:
     cache.make_folder()
-    private_folder(cache.path(RELEASES))
+    private_folder(cache.path(SHARED_RESULTS).parent)
     write_fields(cache.path(SHARED_RESULTS), results.model_dump(mode="json"))

@@ -8,7 +8,9 @@ from typing import Any
 
 from coe.deploy import local_cluster, service
 from coe.deploy.applications import FOLDER_ENV, GATEWAY
+from coe.deploy.cancellation import cancellable
 from coe.deploy.connection import connected
+from coe.deploy.flow import stop_conflicts
 from coe.deploy.node_groups import check_reached
 from coe.deploy.ray_llm import end_companions
 from coe.errors import Command, Unavailable
@@ -17,8 +19,9 @@ from coe.project.folder import Notify, ProjectFolder
 from coe.project.gateway.access_notes import access_notes
 from coe.project.gateway.config import complete_config
 from coe.project.gateway.prompts import who_gets_prompts
+from coe.project.identity import Intent, resolve_service
 from coe.project.offers import offer_here
-from coe.project.other_applications import find_place
+from coe.project.other_applications import announce_start, announce_update, find_place
 from coe.project.rollout import (
     CONFIG,
     change_to,
@@ -29,8 +32,9 @@ from coe.project.rollout import (
     refuse_taken_ports,
     service_of,
 )
-from coe.project.running import RunningService, running
+from coe.project.running import RunningService
 from coe.project.shared_serve import join_serve
+from coe.project.stop_requests import watch_requests
 from coe.storage import files
 from coe.types import Fleet
 
@@ -74,9 +78,15 @@ class GatewayRollout:
     def _deploy(self, address: str, *, replace: bool) -> RunningService:
         project = self.project
         project.cache.make_folder()
-        with connected(address):
+        with cancellable(watch_requests(project)), connected(address):
             self._check_cluster()
-            name = find_place(project, address, None, running(project), replace=replace, log=self.notify)
+            identity = resolve_service(project, Intent("deploy", lambda name: Command("up", "--name", name), address))
+            mount = find_place(project, identity, address, project.file.service.route_prefix, replace=replace)
+            announce_update(identity, self.notify)
+            announce_start(identity, mount.route_prefix, self.notify)
+            stop_conflicts(mount, self.notify)
+
+            name = mount.name
             deployed = self._serve_file(name, environment(**{FOLDER_ENV: str(project.folder.resolve())}))
             join_serve(project, deployed, address, replace=replace, notify=self.notify, needs_http=True)
             state = service_of(deployed, address, "gateway", owns_cluster=self.is_local)

@@ -14,6 +14,7 @@ from coe.cost.machines import is_part_of_here
 from coe.errors import Command, Infeasible
 from coe.project.classifiers.check.evidence_tips import headroom_notes, trial_notes
 from coe.project.classifiers.check.plan_text import node_list
+from coe.project.classifiers.check.served_version import changed_files, changed_models
 from coe.project.classifiers.stages.pipeline import Stages
 from coe.project.classifiers.stages.stored_results import stored_advice
 from coe.project.folder import ProjectFolder
@@ -48,7 +49,8 @@ def replanning_notes(project: ProjectFolder, stages: Stages, plan: Plan, request
         reasons += _load_reasons(served, plan) if follows_ledger else ()
         reasons += _target_reasons(served, plan)
         if reasons or served.observations != plan.observations:
-            yield _plan_change(served, plan, reasons, request, stages.timings.uncorrected_profiles())
+            changed = changed_models(project, stages, served) or changed_files(project, served)
+            yield _plan_change(served, plan, reasons, request, stages.timings.uncorrected_profiles(), changed)
 
     if plan.observations is not None:
         yield from _measured_notes(plan, plan.observations.timings)
@@ -61,7 +63,9 @@ def replanning_notes(project: ProjectFolder, stages: Stages, plan: Plan, request
 # --- The running plan and the new one ---
 
 
-def _plan_change(served: Plan, plan: Plan, reasons: Sequence[str], request: PlanRequest, estimates: Profiles) -> Note:
+def _plan_change(
+    served: Plan, plan: Plan, reasons: Sequence[str], request: PlanRequest, estimates: Profiles, changed: Sequence[str]
+) -> Note:
     running_usd, usd = monthly(served).usd, monthly(plan).usd
     is_same_cost = abs(usd - running_usd) <= SAME * running_usd
     running = f"Running plan: {dollars(running_usd)} a month, on {node_list(served)}."
@@ -82,6 +86,10 @@ def _plan_change(served: Plan, plan: Plan, reasons: Sequence[str], request: Plan
     lines = [running, new, reason, *_resizing_steps(served, plan)]
 
     objections = []
+    if changed:
+        objections.append(
+            f"This folder differs from the service in {', '.join(changed)}, which a deployment would change too."
+        )
     if missing := missing_evidence(plan, served, estimates):
         objections.append(describe_risk(missing))
     if is_needless(plan, served, request):

@@ -54,6 +54,7 @@ def drafting(
     with_data(files.read_text(project.folder / FILE), data)  # fails before any error budget is spent
 
     draft = DraftCache(project.folder, shared)
+    draft.service = project.cache.service
     results = ClassifierProject(project.folder, project.progress, project.go_on)
     results.file = project.file.model_copy(update={"data": Data.model_validate(data)})
     results.cache = draft

@@ -8,7 +8,7 @@ from typing import TYPE_CHECKING
 import numpy as np
 
 from coe.data.dataset import DataSet
-from coe.errors import Command, Unavailable
+from coe.errors import Command, Unavailable, command_application
 from coe.project.classifiers.bills import BENCH
 from coe.project.classifiers.serve.load_test import drive, summarize_failures
 from coe.project.folder import run_as_reader
@@ -47,7 +47,12 @@ def bench(
     state = running(project)
     if url is None and state is None and (foreground := find_foreground(project.cache)) is not None:
         url = foreground.url
-    url = url or (collect(project).url if state is None else state.url)
+    if url is None:
+        url = (
+            state.url
+            if state is not None and state.owns_cluster and not command_application.get()
+            else _find_url(project)
+        )
     if not url:
         raise Unavailable(f"no running service was found; run `{Command('up')}`, or pass --url")
 
@@ -65,6 +70,17 @@ def bench(
     files.write(project.cache.path(BENCH), run)
 
     return _summary(run, workload, rate_per_s)
+
+
+def _find_url(project: ClassifierProject) -> str:
+    """Ask the cluster for the service's URL. A machine that cannot join it may still reach the last one."""
+    try:
+        return collect(project).url
+    except Unavailable:
+        state = running(project)
+        if state is None or command_application.get() not in (None, state.application):
+            raise
+        return state.url
 
 
 def _rows_to_send(project: ClassifierProject, split: str) -> DataSet:

@@ -12,12 +12,20 @@ import sys
 from collections.abc import Iterator
 from contextlib import ExitStack, contextmanager
 from dataclasses import dataclass, replace
+from functools import partial
 
 from coe.cluster.deployment_names import SEPARATOR
 from coe.cluster.nodes import AnyNode
 from coe.deploy.bound_updates import bound_application
 from coe.deploy.connection import connected, is_autoscaled
-from coe.deploy.user_application import Application, config_placeholder, is_own_ray, is_replica, target_address
+from coe.deploy.user_application import (
+    Application,
+    config_placeholder,
+    is_own_ray,
+    is_replica,
+    target_address,
+    target_application,
+)
 from coe.errors import Unavailable
 from coe.members.devices import local_hardware
 from coe.project.classifiers.deployable import deployable
@@ -29,6 +37,8 @@ from coe.project.classifiers.serve.target_nodes import Target
 from coe.project.classifiers.serve.this_machine import plan_for_new_nodes
 from coe.project.classifiers.service_record import SharedRecord, locked_record
 from coe.project.folder import locked
+from coe.project.identity import Intent, resolve_service
+from coe.project.services import naming_application
 from coe.utils.capabilities import require_working_serve
 from coe.utils.private_api import application_being_built
 
@@ -36,6 +46,11 @@ from coe.utils.private_api import application_being_built
 def bind(project: ClassifierProject, *, local: bool | None, wait_for_nodes: bool, prefix_names: bool) -> Application:
     """Build the cascade for the cluster that `serve.run` will use. See `Project.bind` for the arguments."""
     require_working_serve()
+    with naming_application(target_application()):
+        return _bind(project, local=local, wait_for_nodes=wait_for_nodes, prefix_names=prefix_names)
+
+
+def _bind(project: ClassifierProject, *, local: bool | None, wait_for_nodes: bool, prefix_names: bool) -> Application:
     address = target_address()
     entrance = builder_entrance(
         project,
@@ -44,7 +59,11 @@ def bind(project: ClassifierProject, *, local: bool | None, wait_for_nodes: bool
         is_config=application_being_built() is not None,
     )
     prefix = project.name + SEPARATOR if prefix_names else ""
-    entrance = replace(entrance, reads_local_files=True, has_http=False)
+
+    # The user's replicas import the application, but deploy nothing.
+    assert entrance.intent is not None
+    intent = replace(entrance.intent, is_temporary=entrance.intent.is_temporary or address is None or is_replica())
+    entrance = replace(entrance, intent=intent, reads_local_files=True, has_http=False)
 
     with locked(project, "Project.bind"):
         if (placeholder := config_placeholder(prefix)) is not None:
@@ -53,36 +72,44 @@ def bind(project: ClassifierProject, *, local: bool | None, wait_for_nodes: bool
 
         if address is not None:
             with connected(address):
-                packaged = _package_for_cluster(project, entrance)
-                blueprint = packaged.blueprint if is_replica() else packaged.blueprint.as_bound_update(prefix)
+                packaged, application = _package_for_cluster(project, entrance, intent)
+                blueprint = (
+                    packaged.blueprint if is_replica() else packaged.blueprint.as_bound_update(application, prefix)
+                )
         elif local is False:
             remedy = "call ray.init(address=...) before bind, or set RAY_ADDRESS"
             raise Unavailable(f"no Ray cluster is running here; {remedy}")
         else:
             packaged = _package_before_ray_starts(project, entrance)
-            blueprint = packaged.blueprint.as_bound_update(prefix)
+            blueprint = packaged.blueprint.as_bound_update("", prefix)
 
     return bound_application(blueprint, prefix, _notify, _BoundDeployment(packaged))
 
 
-def _package_for_cluster(project: ClassifierProject, entrance: Entrance) -> PackagedPlan:
+def _package_for_cluster(project: ClassifierProject, entrance: Entrance, intent: Intent) -> tuple[PackagedPlan, str]:
+    """Return the packaged plan, and the name of the application that it is expected to update."""
+    resolve = partial(resolve_service, project, intent)
     with ExitStack() as stack:
-        record = SharedRecord(project)
-        if not entrance.is_local and not is_replica():  # the user's replicas import the application, but deploy nothing
-            record = stack.enter_context(locked_record(project, "Project.bind", _notify, waits=False))
+        if entrance.is_local or is_replica():
+            record = SharedRecord(project, identity=resolve())
+        else:
+            record = stack.enter_context(locked_record(project, "Project.bind", _notify, resolve, waits=False))
 
+        assert record.identity is not None
         source = plan_to_deploy(project, entrance, record, _notify)
-        return package(source, fit(source, entrance, _notify), entrance, _notify)
+        packaged = package(source, fit(source, entrance, _notify), entrance, record.identity, _notify)
+        return packaged, record.identity.service.application
 
 
 def _package_before_ray_starts(project: ClassifierProject, entrance: Entrance) -> PackagedPlan:
     """Package the plan for the single node that `serve.run` is about to start."""
+    project.cache.service = None
     source = deployable(project)
     if len(local_hardware.hardware().gpus) > 1:
         raise Unavailable("this machine has several GPU types, which need one Ray node each; start them before bind")
 
     plan = plan_for_new_nodes(source, _notify).model_copy(update={"standbys": ()})
-    return package(source, Target(plan, AnyNode(), is_local=True), entrance, _notify)
+    return package(source, Target(plan, AnyNode(), is_local=True), entrance, None, _notify)
 
 
 @dataclass(frozen=True)
@@ -95,16 +122,28 @@ class _BoundDeployment:
     packaged: PackagedPlan
 
     @contextmanager
-    def submitting(self) -> Iterator[None]:
-        with locked_service(self.packaged.source.project, self.packaged.entrance, _notify) as record:
+    def submitting(self, application: str) -> Iterator[None]:
+        with self._locked(application, announces=True) as record:
             deployment = Deployment(self.packaged, record, _notify)
             deployment.begin()
             yield
             deployment.hand_over()
 
     def confirm(self, application: str) -> None:
-        with locked_service(self.packaged.source.project, self.packaged.entrance, _notify):  # records the release
+        with self._locked(application, announces=False):  # records the release
             verify(self.packaged, application, _notify)
+
+    @contextmanager
+    def _locked(self, application: str, *, announces: bool) -> Iterator[SharedRecord]:
+        entrance = self.packaged.entrance
+        assert entrance.intent is not None
+        entrance = replace(entrance, intent=replace(entrance.intent, action="deploy"))
+
+        with (
+            naming_application(application),
+            locked_service(self.packaged.source.project, entrance, _notify, announces=announces) as record,
+        ):
+            yield record
 
 
 def _notify(text: str) -> None:

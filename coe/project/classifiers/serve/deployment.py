@@ -3,7 +3,7 @@
 `coe up`, `serve run`, `serve deploy` and `Project.bind` each get a `Deployment`, and submit it in their own way:
 
     with deploying(project, entrance, notify) as deployment:    # locks the service, fits and packages
-        deployment.begin()
+        deployment.begin(route_prefix)
         ...                                                     # submits `deployment.blueprint`
         deployment.finish(application)                          # verifies and records
 
@@ -14,20 +14,22 @@ then records the release if it finds it running. This is the only module that re
 from __future__ import annotations
 
 import logging
-from collections.abc import Iterator
+import time
+from collections.abc import Collection, Iterator
 from contextlib import ExitStack, contextmanager
-from dataclasses import dataclass
-from functools import cached_property
+from dataclasses import dataclass, replace
+from functools import cached_property, partial
 
 from coe.deploy import service
 from coe.deploy.blueprint import Blueprint
+from coe.deploy.cancellation import cancellable
 from coe.deploy.deployment_access import absent_applications, warn_of_absent_applications
-from coe.deploy.served_plans import find_ready_plan, wait_for_outcome
+from coe.deploy.served_plans import is_ready_with, wait_for_outcome
 from coe.errors import Unavailable
 from coe.members.checks.self_check import Samples
 from coe.members.code import unload_modules
 from coe.project.classifiers.check.plan_text import plan_summary
-from coe.project.classifiers.deployable import Deployable
+from coe.project.classifiers.deployable import Deployable, missing_data, recorded_deployment
 from coe.project.classifiers.project import ClassifierProject
 from coe.project.classifiers.serve.check_samples import sample_files
 from coe.project.classifiers.serve.entrance import Entrance
@@ -47,12 +49,15 @@ from coe.project.classifiers.shared_results import share_observations
 from coe.project.deployed_files import has_file_record, record_files
 from coe.project.folder import Notify, ProjectFolder, locked
 from coe.project.history import History, Release, Submission, read_history, write_history
+from coe.project.identity import Identity, Intent, register_service, resolve_service
 from coe.project.on_cluster import remember
+from coe.project.other_applications import announce_start, announce_update, warn_of_second_fleet
 from coe.project.release_files import delete_unused_files
 from coe.project.rollout import packages
 from coe.project.running import Where
+from coe.project.stop_requests import watch_requests
 from coe.serving.app import CascadeArgs
-from coe.types import Plan
+from coe.types import Plan, Pool
 from coe.utils.capabilities import warn_of_public_apis
 
 log = logging.getLogger("coe")
@@ -68,6 +73,7 @@ class PackagedPlan:
     samples: Samples
     blueprint: Blueprint
     replaced: Plan | None
+    ledger_subfolder: str
 
 
 @contextmanager
@@ -77,23 +83,54 @@ def deploying(project: ClassifierProject, entrance: Entrance, notify: Notify) ->
 
     with locked_service(project, entrance, notify) as record:
         source = plan_to_deploy(project, entrance, record, notify)
-        yield Deployment(package(source, fit(source, entrance, notify), entrance, notify), record, notify)
+        yield Deployment(
+            package(source, fit(source, entrance, notify), entrance, record.identity, notify), record, notify
+        )
 
 
 @contextmanager
-def locked_service(project: ProjectFolder, entrance: Entrance, notify: Notify) -> Iterator[SharedRecord]:
-    """Wait for other deployments, and bring the history up to date. That of this machine is not shared."""
+def locked_service(
+    project: ProjectFolder, entrance: Entrance, notify: Notify, *, announces: bool = True
+) -> Iterator[SharedRecord]:
+    """Resolve the service, wait for its other deployments, and bring its history up to date."""
     with ExitStack() as stack:
         stack.enter_context(locked(project, entrance.command))
         stack.callback(delete_unused_files, project.cache)
 
-        record = SharedRecord(project)
-        if not entrance.is_local:
-            record = stack.enter_context(locked_record(project, entrance.command, notify))
+        find_own_requester = watch_requests(project)
 
+        resolve = None if entrance.intent is None else partial(resolve_for_deployment, project, entrance.intent)
+        if entrance.is_local:  # the history of this machine is not shared
+            record = SharedRecord(project, identity=None if resolve is None else resolve())
+        else:
+            lock = locked_record(project, entrance.command, notify, resolve, ends_update=entrance.is_rollback)
+            record = stack.enter_context(lock)
+
+        if record.identity is not None and announces:
+            announce_update(record.identity, notify)
+
+        def find_requester() -> str:
+            requester = find_own_requester() or record.stop_requester()
+            is_futile = (
+                "--rollback" in requester and not read_history(project.cache, is_local=entrance.is_local).releases
+            )
+            return "" if is_futile else requester
+
+        stack.enter_context(cancellable(find_requester))
         with _checking(entrance, notify):
-            _settle_submission(project, entrance, notify)
+            _settle_submission(project, entrance, record.identity, notify)
         yield record
+
+
+def resolve_for_deployment(project: ProjectFolder, intent: Intent) -> Identity:
+    """Resolve a service for a command that may run the project's models."""
+
+    def read_pool() -> Pool:
+        if isinstance(project, ClassifierProject) and not missing_data(project):
+            return project.pool
+        return recorded_deployment(project).plan.pool
+
+    return resolve_service(project, replace(intent, read_pool=read_pool))
 
 
 def fit(source: Deployable, entrance: Entrance, notify: Notify) -> Target:
@@ -109,7 +146,9 @@ def fit(source: Deployable, entrance: Entrance, notify: Notify) -> Target:
     return target
 
 
-def package(source: Deployable, target: Target, entrance: Entrance, notify: Notify) -> PackagedPlan:
+def package(
+    source: Deployable, target: Target, entrance: Entrance, identity: Identity | None, notify: Notify
+) -> PackagedPlan:
     """Put a plan's files where its nodes can read them, and build its Serve config."""
     plan = target.plan
     settings = source.file.service
@@ -127,8 +166,11 @@ def package(source: Deployable, target: Target, entrance: Entrance, notify: Noti
         references = file_references(plan, settings.access.tokens)
         code = packages(source, code_place, references, notify, samples, warn=notify, is_local=target.is_local)
 
+    owner = None if identity is None else identity.service.with_own_ledger()
     is_apart = target.may_be_apart and (entrance.assumes_direct_ingress or service.has_direct_ingress())
-    config = project_serve_config(source, plan, where, code, is_apart=is_apart, has_http=entrance.has_http)
+    config = project_serve_config(
+        source, plan, where, code, is_apart=is_apart, has_http=entrance.has_http, service=owner
+    )
     blueprint = Blueprint(
         args=CascadeArgs.model_validate(config["applications"][0]["args"]),
         places=target.places,
@@ -137,7 +179,9 @@ def package(source: Deployable, target: Target, entrance: Entrance, notify: Noti
         name=source.file.name,
         route_prefix=settings.route_prefix if "route_prefix" in settings.model_fields_set else None,
     )
-    return PackagedPlan(source, entrance, target, samples, blueprint, replaced)
+    return PackagedPlan(
+        source, entrance, target, samples, blueprint, replaced, "" if owner is None else owner.ledger_subfolder
+    )
 
 
 class Deployment:
@@ -153,6 +197,8 @@ class Deployment:
     def __init__(
         self, packaged: PackagedPlan, record: SharedRecord, notify: Notify, restored: Release | None = None
     ) -> None:
+        assert record.identity is not None
+        self.identity = record.identity
         self.packaged = packaged
         self.blueprint = packaged.blueprint
         self._project = packaged.source.project
@@ -167,14 +213,26 @@ class Deployment:
         """The release, whose files are kept when this is first read. None if they cannot be."""
         source = self.packaged.source
         planned = source.plan if self._entrance.is_local else self._plan  # a rollback fits it to this machine again
-        return try_to_keep(source, planned, self.packaged.samples, self._notify, self._restored)
+        release = try_to_keep(source, planned, self.packaged.samples, self._notify, self._restored)
 
-    def begin(self) -> None:
+        place = self.identity.service.model_dump(include={"application", "cluster"})
+        return None if release is None else release.model_copy(update=place)
+
+    def begin(self, route_prefix: str | None = None, replaced: Collection[str] = ()) -> None:
         """Keep the release's files, and note that the service is about to change.
 
         A rollback is recorded now. If it is interrupted, repeating it therefore goes to the same release.
+
+        Args:
+            route_prefix: The application's route, if it is known.
+            replaced: The other applications that are about to be stopped.
         """
+        announce_start(self.identity, route_prefix, self._notify)
+        if not self._entrance.is_local and self._entrance.intent is not None:
+            warn_of_second_fleet(self.identity, self._plan, replaced, self._entrance.intent, self._notify)
+
         with _checking(self._entrance, self._notify):
+            self._register()
             history = self._read_history()
             if self._restored is not None:
                 history = history.rolled_back_to(self._restored)
@@ -204,9 +262,19 @@ class Deployment:
         self._record_plan()  # scripts read `served-plan.yaml` after `serve deploy`
 
         with _checking(self._entrance, self._notify):
+            self._register()
             self._share_release()
             submission = Submission(release=self._release, plan=self._plan.fingerprint())
             write_history(self._project.cache, self._read_history().changed(submission=submission))
+
+    def _register(self) -> None:
+        register_service(
+            self._project,
+            self.identity.service,
+            deployed_s=time.time(),
+            deployed_from=str(self._project.folder.resolve()),
+            ledger_subfolder=self.packaged.ledger_subfolder,
+        )
 
     def _warn_of_rollback(self, history: History) -> None:
         if history.pinned is not None and not self._entrance.ends_pin:
@@ -248,17 +316,18 @@ def verify(packaged: PackagedPlan, application: str, notify: Notify) -> None:
         verify_service(packaged.source, packaged.target, packaged.samples, application, notify)
 
 
-def _settle_submission(project: ProjectFolder, entrance: Entrance, notify: Notify) -> None:
+def _settle_submission(project: ProjectFolder, entrance: Entrance, identity: Identity | None, notify: Notify) -> None:
     """Record the release that was handed over to Ray Serve if it is running, and forget it otherwise."""
     history = read_history(project.cache, is_local=entrance.is_local)
     submission = history.submission
     if submission is None:
         return
 
-    if entrance.awaits_ray_serve:
-        wait_for_outcome(project.name, notify)
+    application = "" if identity is None or identity.served is None else identity.service.application
+    if application and entrance.awaits_ray_serve:
+        wait_for_outcome(application, notify)
 
-    if find_ready_plan(submission.plan) is not None:
+    if application and is_ready_with(application, submission.plan):
         _record_release(project, history, submission.release, submission.plan, lambda _: None)
         return
 

@@ -5,10 +5,12 @@ from __future__ import annotations
 from dataclasses import dataclass
 
 from coe.cost import machines
-from coe.errors import InvalidInput, Problem
+from coe.deploy.user_application import is_own_ray
+from coe.errors import InvalidInput, Problem, command_application
 from coe.project.classifiers.serve.target_nodes import ADD_NODES
 from coe.project.file import FILE
 from coe.project.folder import ProjectFolder
+from coe.project.identity import Intent
 
 
 @dataclass(frozen=True)
@@ -17,11 +19,13 @@ class Entrance:
 
     Attributes:
         command: Its name, for messages.
+        intent: How it finds its service. None stands for the cluster of `coe up --local`, which may not run yet.
         is_local: Whether every model runs on this machine.
         needs_nodes: Whether missing nodes are an error. Otherwise, replicas wait for them.
         node_remedy: The advice in that error.
         is_strict: Whether a failed check is an error instead of a warning, and a higher rent needs consent.
         ends_pin: Whether its success ends the pin of a rollback.
+        is_rollback: Whether it ends another command's update that is waiting.
         awaits_ray_serve: Whether it waits for an update that Ray Serve is carrying out, instead of replacing it.
         reads_local_files: Whether replicas on this machine read their packages from `.coe` instead of from Ray.
         assumes_direct_ingress: Whether to allow for a proxy that calls routers over HTTP, whatever this process's
@@ -30,11 +34,13 @@ class Entrance:
     """
 
     command: str
+    intent: Intent | None = None
     is_local: bool = False
     needs_nodes: bool = True
     node_remedy: str = ADD_NODES
     is_strict: bool = False
     ends_pin: bool = False
+    is_rollback: bool = False
     awaits_ray_serve: bool = True
     reads_local_files: bool = False
     assumes_direct_ingress: bool = False
@@ -55,6 +61,11 @@ def builder_entrance(project: ProjectFolder, *, is_local: bool, needs_nodes: boo
 
     return Entrance(
         command="serve deploy" if is_config else "serve run",
+        intent=Intent(
+            "deploy" if command_application.get() else "read",
+            may_rename=True,
+            is_temporary=is_local and not is_config and is_own_ray(),
+        ),
         is_local=is_local or machines.is_here(project.file.machines),
         needs_nodes=needs_nodes,
         awaits_ray_serve=not is_config,  # Ray Serve has already replaced the earlier config

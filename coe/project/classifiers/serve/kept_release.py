@@ -37,7 +37,7 @@ from coe.project.classifiers.deployment_record import (
 from coe.project.classifiers.project import ClassifierProject
 from coe.project.classifiers.stages.observations import stored_observations
 from coe.project.file import FILE, ProjectFile, read_settings
-from coe.project.folder import Notify, ProjectFolder
+from coe.project.folder import Notify, ProjectFolder, service_name
 from coe.project.history import MAX_RELEASES, RECORD, RELEASES, SAMPLES, SOURCES, History, Release
 from coe.project.project_data import ProjectData
 from coe.project.release_files import delete_unused_files, restore_files, store_file, store_text, stored_path
@@ -259,7 +259,7 @@ def kept_record(project: ProjectFolder, release: Release) -> DeploymentRecord:
     """Return a release's plan and derived settings, or raise `InvalidInput` if `.coe` lacks them."""
     path = stored_path(project.cache, release.files[RECORD])
     try:
-        return DeploymentRecord.model_validate_json(path.read_bytes()).renamed(project.name)
+        return DeploymentRecord.model_validate_json(path.read_bytes()).renamed(service_name(project))
     except (OSError, ValueError):
         raise InvalidInput(Problem(str(path), f"cannot be read; it has the plan of release {release.number}")) from None
 
@@ -292,7 +292,7 @@ def _open_release(project: ProjectFolder, folder: Path) -> Deployable:
         recorded_row_files=tuple(project.folder / name for name in kept.row_files),
     )
 
-    record = files.read(folder / RECORD, DeploymentRecord).renamed(project.name)
+    record = files.read(folder / RECORD, DeploymentRecord).renamed(service_name(project))
     if data.withheld_reason:
         pool = record.plan.pool.model_copy(update={"columns": kept.synthetic_columns})
         record = record.with_plan(record.plan.model_copy(update={"pool": pool})).model_copy(

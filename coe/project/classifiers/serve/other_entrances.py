@@ -13,17 +13,17 @@ from coe.deploy.connection import connected
 from coe.deploy.http_proxy import proxy_of
 from coe.deploy.in_place import update_in_place
 from coe.deploy.local_cluster import default_address
-from coe.deploy.reachability import require_answer
-from coe.deploy.served_plans import find_router, plan_of
-from coe.errors import Command, Unavailable
+from coe.deploy.reachability import is_reachable
+from coe.errors import Command
 from coe.project.classifiers.project import ClassifierProject
-from coe.project.classifiers.serve.deployment import Deployment, fit, locked_service, package
+from coe.project.classifiers.serve.deployment import Deployment, fit, locked_service, package, resolve_for_deployment
 from coe.project.classifiers.serve.entrance import Entrance
 from coe.project.classifiers.serve.local_plan import is_local
 from coe.project.classifiers.serve.rollback import release_to_deploy
 from coe.project.folder import Notify
 from coe.project.kind import Switch
 from coe.project.running import RunningService, running
+from coe.types import Plan
 
 
 def switch_in_place(
@@ -33,23 +33,24 @@ def switch_in_place(
     # Ray leaves the address of a stopped cluster behind, and a service on this machine needs no cluster.
     is_required = address is not None and not entrance.is_local
     address = address or default_address()
-    if address is None or not (is_required or _answers(address)):
+    if address is None or not (is_required or is_reachable(address)):
         return None
 
     with connected(address):
-        found = find_router(project.name)
-        if found is None:
+        assert entrance.intent is not None
+        identity = resolve_for_deployment(project, entrance.intent)
+        if identity.served is None or identity.served.plan is None:
             return None
 
-        name, router = found
-        is_bound = "is_bound" in router.user_config
+        name = identity.service.application
+        is_bound = identity.served.is_bound
         state = running(project)
         if state is not None and state.application == name and not is_bound:
             return None
 
         entrance = replace(
             entrance,
-            is_local=is_local(plan_of(router)) or machines.is_here(project.file.machines),
+            is_local=is_local(Plan.model_validate(identity.served.plan)) or machines.is_here(project.file.machines),
             reads_local_files=is_bound,
             assumes_direct_ingress=False,
             has_http=not is_bound,
@@ -58,13 +59,13 @@ def switch_in_place(
             locked_service(project, entrance, notify) as record,
             release_to_deploy(project, entrance, switch, record, notify) as (source, restored),
         ):
-            packaged = package(source, fit(source, entrance, notify), entrance, notify)
+            packaged = package(source, fit(source, entrance, notify), entrance, record.identity, notify)
             if not is_bound:
                 packaged.blueprint.check_proxy(proxy_of(applications.serve_details()))
 
             deployment = Deployment(packaged, record, notify, restored)
             deployment.begin()
-            url = update_in_place(packaged.blueprint, name, router, str(Command("up", f"--{switch}")), notify)
+            url = update_in_place(packaged.blueprint, name, str(Command("up", f"--{switch}")), notify)
             deployment.finish(name)
 
     return _SwitchedService(url=url, address=address, where="cluster", owns_cluster=False, application=name)
@@ -76,11 +77,3 @@ class _SwitchedService(RunningService):
     def __str__(self) -> str:
         place = f" at {self.url}/" if self.url else ""
         return f"Application '{self.application}' is ready{place}\nCosts: {Command('report')}"
-
-
-def _answers(address: str) -> bool:
-    try:
-        require_answer(address)
-    except Unavailable:
-        return False
-    return True

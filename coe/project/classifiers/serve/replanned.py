@@ -3,8 +3,9 @@
 from __future__ import annotations
 
 from contextlib import suppress
+from dataclasses import replace
 
-from coe.deploy.served_plans import application_names, find_router, plan_of, routers_of
+from coe.deploy.served_plans import plan_in
 from coe.errors import CoeError, Command
 from coe.project.classifiers.deployable import Deployable, deployable, missing_data, with_results
 from coe.project.classifiers.deployment_record import RECORD_FILE
@@ -14,10 +15,8 @@ from coe.project.classifiers.serve.kept_release import kept_record, planning_inp
 from coe.project.classifiers.serve.target_nodes import match_cluster
 from coe.project.classifiers.service_record import SharedRecord
 from coe.project.classifiers.stages.observations import store_observations, stored_observations
-from coe.project.folder import Notify, ProjectFolder, Question
+from coe.project.folder import Notify, ProjectFolder, Question, service_name
 from coe.project.history import RECORD, read_history
-from coe.project.other_applications import own_application
-from coe.project.running import running
 from coe.report.money import SAME, dollars, monthly
 from coe.scheduler.plan_changes import describe_risk, missing_evidence
 from coe.types import Plan
@@ -26,6 +25,12 @@ from coe.types.observations import Observations
 
 def plan_to_deploy(project: ClassifierProject, entrance: Entrance, record: SharedRecord, notify: Notify) -> Deployable:
     """Return the project's own plan, with the measurements of its service on the connected cluster."""
+    source = _measured_plan(project, entrance, record, notify)
+    name = service_name(project)
+    return source if source.plan.name == name else replace(source, record=source.record.renamed(name))
+
+
+def _measured_plan(project: ClassifierProject, entrance: Entrance, record: SharedRecord, notify: Notify) -> Deployable:
     if entrance.is_local or missing_data(project):
         return deployable(project)
 
@@ -38,7 +43,6 @@ def plan_to_deploy(project: ClassifierProject, entrance: Entrance, record: Share
         return unchanged
 
     source = deployable(project)
-    served = served or served_plan(project, source.plan)
     if served is None or served.observations == source.plan.observations:
         return source
 
@@ -51,16 +55,10 @@ def plan_to_deploy(project: ClassifierProject, entrance: Entrance, record: Share
     return deployable(project)
 
 
-def served_plan(project: ProjectFolder, plan: Plan | None = None) -> Plan | None:
-    """Return the project's plan on the connected cluster, if there is one.
-
-    With the project's own `plan`, it is also found if it was deployed from a folder of another name.
-    """
-    if plan is not None and application_names():
-        return next(map(plan_of, routers_of(own_application(project, plan, running(project)))), None)
-
-    found = find_router(project.name)
-    return None if found is None else plan_of(found[1])
+def served_plan(project: ProjectFolder) -> Plan | None:
+    """Return the plan of the resolved service on the connected cluster, if it is running."""
+    service = project.cache.service
+    return None if service is None else plan_in(service.application, service.project)
 
 
 def _current_release(project: ClassifierProject, record: SharedRecord, notify: Notify) -> Deployable | None:

@@ -23,7 +23,6 @@ from coe.project.file import FILE
 from coe.project.folder import Notify, ProjectFolder, location
 from coe.project.history import SAMPLES, SOURCES, History, Release, read_history
 from coe.project.kind import Switch
-from coe.project.on_cluster import last_served
 from coe.project.release_files import STORE, stored_path
 
 log = logging.getLogger("coe")
@@ -50,6 +49,9 @@ def release_to_deploy(
         _name_replaced_files(project, history.releases[-1], record, notify)
 
     release = history.pinned if switch is None and history.pinned else _previous_release(project, history, notify)
+    if switch is not None and not release.application and record.identity is not None and record.identity.relatives:
+        others = " or ".join(record.identity.relatives)
+        log.warning("release %d is from coe 0.10.0 or earlier, so it may have run as %s", release.number, others)
 
     with restored_release(project, _with_available_files(project, history, release, record)) as source:
         evidence = live_evidence(project, source.plan)
@@ -65,7 +67,7 @@ def release_to_deploy(
 def _previous_release(project: ProjectFolder, history: History, notify: Notify) -> Release:
     """Return the release that a rollback goes to, and announce it."""
     releases = history.releases
-    served = None if history.is_local else served_plan(project) or served_plan(project, last_served(project.cache))
+    served = None if history.is_local else served_plan(project)
 
     if not history.served:
         current = "an update that did not finish, or was not kept"
@@ -89,6 +91,8 @@ def _previous_release(project: ProjectFolder, history: History, notify: Notify) 
 
     notify(f"current: {current}")
     notify(f"rolling back to {releases[-1]}, with its models and certificate")
+    if (service := project.cache.service) is not None and releases[-1].cluster not in ("", service.cluster):
+        notify(f"it ran as {releases[-1].application} on the earlier cluster {releases[-1].cluster}")
     return releases[-1]
 
 

@@ -28,9 +28,10 @@ from coe.project.classifiers.serve.upgrade_notes import upgrade_notes
 from coe.project.cluster_files import refuse_own_folder, write_files
 from coe.project.file import FILE
 from coe.project.offers import named_offers
-from coe.project.on_cluster import LEDGER, remote_ledger
+from coe.project.on_cluster import LEDGER
 from coe.project.rollout import not_served, travelling
 from coe.project.running import Where
+from coe.project.services import Service, on_nodes
 from coe.router.scaling import node_bounds
 from coe.servers.command import Command
 from coe.types import Offer, Plan
@@ -49,6 +50,7 @@ def project_serve_config(
     is_apart: bool = False,
     tokens: str | None = None,
     has_http: bool = True,
+    service: Service | None = None,
 ) -> dict[str, Any]:
     """Return the content of `serve.yaml` for a plan, with the project's `service` settings.
 
@@ -60,6 +62,7 @@ def project_serve_config(
         is_apart: Whether a router may run on a node other than the head.
         tokens: The path of the tokens file on the nodes, if it is not uploaded with the code.
         has_http: Whether the routers take HTTP requests themselves.
+        service: The service whose ledger they write. By default, it is the project's first one.
 
     Raises:
         InvalidInput: A file that the service needs would not be uploaded.
@@ -90,7 +93,14 @@ def project_serve_config(
     host = settings.host if "host" in settings.model_fields_set else None
     if host is None and is_cluster and plan.router.replicas > 1 and not access.is_local:
         host = ALL_ADDRESSES  # clients must not lose the service if its routers move onto one node
-    ledger_dir = remote_ledger(source.project) if is_cluster else str(source.cache.path(LEDGER))
+
+    service = service or Service(project=source.project.name, application=source.project.name)
+    ledger_dir = (
+        on_nodes(service.project, service.ledger_subfolder, LEDGER) if is_cluster else str(source.cache.path(LEDGER))
+    )
+    ledger = settings.ledger
+    if ledger.parquet is not None:
+        ledger = ledger.model_copy(update={"parquet": service.ledger_store(ledger.parquet)})
 
     return serve_config(
         plan,
@@ -102,7 +112,7 @@ def project_serve_config(
         logs=settings.logs,
         folder=source.folder,
         ledger_dir=ledger_dir,
-        ledger=settings.ledger,
+        ledger=ledger,
         access=access,
         scaling=scaling,
         audits=source.record.audits,

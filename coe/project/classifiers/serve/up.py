@@ -6,6 +6,7 @@ cluster lacks. With `local`, every model runs on this machine, and the costs are
 
 from __future__ import annotations
 
+import dataclasses
 import os
 import shlex
 from collections.abc import Iterator, Mapping
@@ -17,8 +18,9 @@ from coe.cost import machines
 from coe.deploy import service
 from coe.deploy.build import header
 from coe.deploy.connection import connected
-from coe.deploy.package_reuse import reuse_packages, running_envs
-from coe.errors import Command, Unavailable
+from coe.deploy.flow import stop_conflicts
+from coe.deploy.package_reuse import reuse_packages, running_envs, submitted_envs, with_kept_envs
+from coe.errors import Command, InvalidInput, Problem, Unavailable, command_application
 from coe.members.base import make_runner
 from coe.members.deployment_entry import running_applications
 from coe.project.classifiers.deployable import Deployable, missing_data
@@ -26,20 +28,20 @@ from coe.project.classifiers.deployment_record import RECORD_FILE
 from coe.project.classifiers.project import ClassifierProject
 from coe.project.classifiers.serve.deployment import Deployment, fit, locked_service, package
 from coe.project.classifiers.serve.entrance import Entrance
+from coe.project.classifiers.serve.kept_settings import keep_proxy_options, kept_keys, route_for
 from coe.project.classifiers.serve.other_entrances import switch_in_place
-from coe.project.classifiers.serve.replanned import served_plan
 from coe.project.classifiers.serve.rollback import release_to_deploy
 from coe.project.classifiers.serve.serve_config import project_serve_config
 from coe.project.classifiers.serve.target_nodes import Target
 from coe.project.classifiers.serve.this_machine import local_fleet, plan_for_new_nodes, stop_nodes_with_other_gpus
 from coe.project.classifiers.service_record import SharedRecord
-from coe.project.deployed_files import has_file_record
 from coe.project.file import FILE
-from coe.project.folder import Notify, ProjectFolder, locked
+from coe.project.folder import Notify, ProjectFolder, locked, recall_service
 from coe.project.foreground import find_foreground
 from coe.project.history import pin_notice
+from coe.project.identity import Intent, resolve_service
 from coe.project.kind import Switch
-from coe.project.other_applications import find_place
+from coe.project.other_applications import announce_update, find_place
 from coe.project.rollout import (
     CONFIG,
     change_to,
@@ -53,6 +55,7 @@ from coe.project.rollout import (
 )
 from coe.project.running import STATE, RunningService, Where, running
 from coe.project.shared_serve import join_serve
+from coe.project.stop_requests import locked_ahead, reject_several_clusters
 from coe.storage import files
 from coe.types import Fleet, Plan
 from coe.web.tokens import TokenList
@@ -82,17 +85,31 @@ def up(
         InvalidInput: There is no previous release, or something that it needs is gone.
         Unavailable: There is no cluster, or it lacks nodes that the plan needs.
     """
-    with locked(project, "coe up"):
+    options = [] if switch is None else [f"--{switch}"]
+    recall_service(project, address)
+    if local:
+        project.cache.service = None
+    elif switch is not None:
+        reject_several_clusters(project, address, "up", *options)
+
+    with locked_ahead(project, address, "up", *options) if switch == "rollback" else locked(project, "coe up"):
+        typed = ["--address", address] if address else []
         address = address or os.environ.get("RAY_ADDRESS")
         state = running(project)
         is_running_here = state is not None and state.where == "local"
 
         entrance = Entrance(
-            "coe up",
+            " ".join(["coe up", *options]),
+            Intent(
+                "change" if switch == "rollback" else "deploy",
+                command_for=lambda name: Command("up", *options, *typed, "--name", name),
+                address=address,
+            ),
             is_local=local or _has_machines_here(project) or (address is None and is_running_here),
             node_remedy=f"{missing_nodes_remedy()}.",
             is_strict=True,
             ends_pin=switch == "resume",
+            is_rollback=switch == "rollback",
             awaits_ray_serve=switch != "rollback",
             reads_local_files=True,
             assumes_direct_ingress=True,
@@ -152,7 +169,7 @@ def _deploy_to_cluster(
         record = stack.enter_context(locked_service(project, entrance, notify))
         source, restored = stack.enter_context(release_to_deploy(project, entrance, switch, record, notify))
 
-        packaged = package(source, fit(source, entrance, notify), entrance, notify)
+        packaged = package(source, fit(source, entrance, notify), entrance, record.identity, notify)
         return _submit(
             Deployment(packaged, record, notify, restored), address, "cluster", replace=replace, notify=notify
         )
@@ -162,6 +179,11 @@ def _deploy_here(
     project: ClassifierProject, entrance: Entrance, switch: Switch | None, *, replace: bool, notify: Notify
 ) -> RunningService:
     """Deploy to a cluster on this machine, and start that cluster if it is not running."""
+    if (name := command_application.get()) is not None:
+        raise InvalidInput(Problem("--name", "does not apply to a service on this machine", name, "remove it"))
+
+    project.cache.service = None
+    entrance = dataclasses.replace(entrance, intent=None)
     refuse_taken_ports(project)
 
     with (
@@ -181,7 +203,10 @@ def _deploy_here(
             if matching.missing():
                 raise Unavailable(f"{node_notes.shortage(matching)} {entrance.node_remedy}")
 
-            packaged = package(source, Target(matching.plan, matching, is_local=True), entrance, notify)
+            record.identity = resolve_service(project, Intent("deploy", is_temporary=True))
+            announce_update(record.identity, notify)
+
+            packaged = package(source, Target(matching.plan, matching, is_local=True), entrance, None, notify)
             return _submit(
                 Deployment(packaged, record, notify, restored), address, where, replace=replace, notify=notify
             )
@@ -195,16 +220,26 @@ def _submit(deployment: Deployment, address: str, where: Where, *, replace: bool
     assert config is not None
 
     previous = running(project)
-    name = find_place(project, address, _identifying_plan(deployment), previous, replace=replace, log=notify)
+    identity = deployment.identity
+    kept = kept_keys(project, identity, deployment.packaged.replaced)
+    mount = find_place(project, identity, address, route_for(project, identity, kept), replace=replace)
+    stop_conflicts(mount, notify)
+
+    name = mount.name
     application = config["applications"][0]
-    application |= {"name": name, "runtime_env": environment()}
+    application |= {"name": name, "route_prefix": mount.route_prefix, "runtime_env": environment()}
+    keep_proxy_options(project, config, kept)
+
+    # These are read first, because Ray Serve may have to restart.
+    kept_envs = {} if identity.served is None else submitted_envs(name)
     join_serve(project, config, address, replace=replace, notify=notify)
 
     # Unchanged deployments keep the packages that they are running from.
     args = application["args"]
     args |= reuse_packages(plan, deployment.blueprint.args.code, deployment.blueprint.digests, running_envs(name))
+    args["runtime_envs"] = with_kept_envs(args["runtime_envs"], kept_envs)
 
-    deployment.begin()
+    deployment.begin(mount.route_prefix, mount.replaced)
     notify("deploying the models and the router")
     state = service_of(config, address, where, owns_cluster=where != "cluster")
     has_previous = previous is not None and previous.address == address
@@ -239,14 +274,6 @@ def _roll_out(
             for path, text in backup.items():
                 files.write_text(path, text)
         raise
-
-
-def _identifying_plan(deployment: Deployment) -> Plan:
-    """Return a plan by whose models the project's application is recognized, even if all of them are being replaced."""
-    project = deployment.packaged.source.project
-    served = served_plan(project)
-
-    return served if served is not None and has_file_record(project, served) else deployment.packaged.target.plan
 
 
 def _check_prerequisites(source: Deployable, plan: Plan, where: Where) -> None:

@@ -1,0 +1,98 @@
+"""How a rollback or `coe down` finds its cluster, and gets past an update from the same folder that is waiting.
+
+That update holds the project's lock, so the request is a file in `.coe`. Other clones reach it through the head node.
+"""
+
+from __future__ import annotations
+
+import os
+import socket
+import time
+from collections.abc import Callable, Iterator
+from contextlib import contextmanager, suppress
+
+from coe.deploy import local_cluster
+from coe.deploy.reachability import is_reachable
+from coe.errors import CoeError, Command, InvalidInput, Problem, command_application
+from coe.project.folder import ProjectFolder, locked
+from coe.project.layout import STOP_REQUEST
+from coe.project.lock import LockState, try_lock
+from coe.project.services import read_index
+from coe.storage.versioned import read_fields, write_fields
+
+
+def describe_process(command: str) -> str:
+    """Return this process as other commands name it."""
+    return f"`{command}` (process {os.getpid()} on {socket.gethostname()})"
+
+
+def reject_several_clusters(project: ProjectFolder, address: str | None, *command: str) -> None:
+    """Raise `InvalidInput` if a command has no address, and this folder operates services on several clusters."""
+    if address or os.environ.get("RAY_ADDRESS") or project.cache.service is None:
+        return
+
+    name = command_application.get()
+    latest = project.cache.service.cluster
+    entries = (entry for entry in read_index(project.cache.folder).services if name in (None, entry.application))
+    clusters = [key for key in dict.fromkeys(entry.cluster for entry in entries) if key == latest or is_reachable(key)]
+
+    if len(clusters) > 1:
+        lines = [f"  {Command(command[0], *command[1:], '--address', cluster)}" for cluster in clusters]
+        rule = "is required, because this project has services on several clusters"
+        raise InvalidInput(Problem("--address", rule, remedy="\n".join(["nothing was changed. Run one of:", *lines])))
+
+
+@contextmanager
+def locked_ahead(project: ProjectFolder, address: str | None, *command: str) -> Iterator[None]:
+    """Take the project's lock. If an update of the command's own service holds it, that ends at its next wait."""
+    purpose = " ".join(["coe", *command])
+    with try_lock(project.cache.folder) as state:
+        is_busy = state is LockState.BUSY
+
+    path = project.cache.path(STOP_REQUEST)
+    if is_busy:
+        service_id = _find_service_id(project, address, command)
+        write_fields(path, {"service": service_id, "requester": describe_process(purpose), "time_s": time.time()})
+
+    try:
+        with locked(project, purpose):
+            yield
+    finally:
+        if is_busy:
+            path.unlink(missing_ok=True)
+
+
+def watch_requests(project: ProjectFolder) -> Callable[[], str]:
+    """Return a function that names the command that has asked, since this call, to end the service's update."""
+
+    def read() -> dict[str, str]:
+        with suppress(OSError, ValueError, CoeError):
+            return read_fields(project.cache.path(STOP_REQUEST))
+        return {}
+
+    stale = read()  # of a command that was killed
+
+    def find_requester() -> str:
+        request = read()
+        service = project.cache.service
+        is_ours = request != stale and request.get("service") == ("" if service is None else service.id)
+        return request["requester"] if is_ours else ""
+
+    return find_requester
+
+
+def _find_service_id(project: ProjectFolder, address: str | None, command: tuple[str, ...]) -> str:
+    if address is None and project.cache.service is None and command_application.get() is None:
+        return ""
+
+    recalled = project.cache.service and project.cache.service.cluster
+    address = address or os.environ.get("RAY_ADDRESS") or recalled or local_cluster.default_address()
+    if not address:
+        return ""
+
+    from coe.deploy.connection import connected  # imports Ray
+    from coe.project.identity import Intent, resolve_service
+
+    intent = Intent("change", lambda name: Command(command[0], *command[1:], "--name", name), address)
+    with connected(address):
+        return resolve_service(project, intent).service.id
