@@ -19,7 +19,7 @@ from contextlib import closing
 from dataclasses import dataclass, replace
 from importlib import metadata
 from pathlib import Path
-from typing import Any
+from typing import Any, NamedTuple
 
 import numpy as np
 import ray
@@ -71,6 +71,7 @@ Progress = Callable[[int, int], None]
 Code = Callable[[Member], str | None]
 """Member -> the URI from which the connected cluster's nodes get its code and weights; None where it has none."""
 Repeated = Callable[[Profile, BatchReply], None]
+Skip = Callable[[Member, Offer, CoeError], None]
 
 
 @dataclass(frozen=True)
@@ -104,6 +105,7 @@ def profile_members(
     rows: NDArray[Any] | None = None,
     repeated: Repeated | None = None,
     tries_larger: bool = False,
+    skip: Skip | None = None,
 ) -> Profiles:
     """Time every member of the pool on every accelerator that the cluster at `address` and the price list both have.
 
@@ -115,7 +117,7 @@ def profile_members(
     one at a time. Profiles in `known` of the same code and batch sizes are not measured again; `keep` gets every new profile as
     soon as it is complete, one at a time. Without `code`, every node needs `base_dir`. `repeated` gets each member's reply to
     `rows` on each GPU type. With `tries_larger`, the batch size on a GPU is then doubled for as long as that lowers the time
-    per item and fits in memory.
+    per item and fits in memory. With `skip`, a member that fails on a node type is passed to it, unless all do.
 
     Raises `Unavailable` where the cluster cannot be reached or a node type has no free or usable device, and `InvalidInput` for a
     cluster without any node of the price list, for members that do not run, and for hosted models without a price.
@@ -153,9 +155,24 @@ def profile_members(
             rows=rows,
             tries_larger=tries_larger,
         )
+        failures: list[_Failure] | None = None if skip is None else []
         with ThreadPoolExecutor(AT_ONCE) as threads:
-            found = list(threads.map(lambda each: _profiles_on(each[0], each[1], work, counter, code), offers))
+            found = list(
+                threads.map(lambda each: _profiles_on(each[0], each[1], work, counter, code, failures), offers)
+            )
+
+    if failures and skip is not None:
+        if not any(found):
+            raise failures[0].error
+        for failure in failures:
+            skip(*failure)
     return Profiles(profiles=tuple(profile for profiles in found for profile in profiles))
+
+
+class _Failure(NamedTuple):
+    member: Member
+    offer: Offer
+    error: CoeError
 
 
 @dataclass(frozen=True)
@@ -234,9 +251,14 @@ def _members_on(offer: Offer, pool: Pool, base_dir: Path) -> list[Member]:
 
 
 def _profiles_on(
-    offer: Offer, selector: Selector, work: _Measurement, counter: _Counter, code: Code | None
+    offer: Offer,
+    selector: Selector,
+    work: _Measurement,
+    counter: _Counter,
+    code: Code | None,
+    failures: list[_Failure] | None,
 ) -> list[Profile]:
-    """Profiles of all members on one node type."""
+    """Profiles of all members on one node type. A member's error is added to `failures` if given, and else raised."""
     profiles, hop_p99_s = [], None
     for member in _members_on(offer, work.pool, work.base_dir):
         if (before := work.measured_before(member, offer.accelerator)) is not None:
@@ -252,7 +274,14 @@ def _profiles_on(
         try:
             _answer_of(actor.echo.remote(blank_batch(work.pool, 1)), offer, READY_TIMEOUT_S)
             hop_p99_s = hop_p99_s or _hop_p99_s(actor, offer, max(work.batch_sizes), work.pool)
-            measured = _answer_of(actor.measure.remote(member.name, work, offer), offer, None)
+            try:
+                measured = _answer_of(actor.measure.remote(member.name, work, offer), offer, None)
+            except CoeError as error:
+                if failures is None:
+                    raise
+                failures.append(_Failure(member, offer, error))
+                counter.step()
+                continue
         finally:
             ray.kill(actor)
         profiles.append(

@@ -49,15 +49,12 @@ def calibrate(executor: BatchExecutor, predict: Predict, pool: Pool, placement: 
 def typical_batch(pool: Pool, placement: Placement, device: Device, folder: Path) -> Batch | None:
     """Return a full batch that takes as long as one of the clients', or None if there is none.
 
-    Any array does on a GPU. Otherwise the time depends on the content, so the self-check's rows are repeated. The
-    user's own code gets no such rows, because it may cache their results.
+    The time depends on the content, so the self-check's rows are repeated. The user's own code gets no such rows,
+    because it may cache their results. Without rows, a GPU gets random arrays.
     """
-    if device.gpu and pool.is_array:
-        return blank_batch(pool, placement.batch_size)
-
     rows = data_rows(pool.member(placement.member), folder)
     if rows is None or any(pool.member(name).traits.is_user_code for name in placement.members):
-        return None
+        return _random_batch(pool, placement.batch_size) if device.gpu and pool.is_array else None
 
     curve = placement.work_by_length
     lengths = item_lengths(rows, pool)
@@ -65,6 +62,17 @@ def typical_batch(pool: Pool, placement: Placement, device: Device, folder: Path
 
     chosen = _rows_of_mean_work(work, placement.batch_size)
     return rows[chosen] if abs(work[chosen].mean() - 1) <= MAX_WORK_ERROR else None
+
+
+def _random_batch(pool: Pool, size: int) -> Batch:
+    """Return arrays that are not all zero. Zeros draw less power, so a GPU multiplies them faster than real data."""
+    blank = blank_batch(pool, size)
+    if pool.tensors:  # masks and lengths must stay valid
+        return blank
+
+    # A larger integer could be out of an embedding's range.
+    values = np.random.default_rng(0).random(blank.shape, dtype=np.float32)
+    return values.round().astype(blank.dtype) if pool.is_integer else values
 
 
 def _rows_of_mean_work(work: FloatArray, count: int) -> list[int]:

@@ -39,3 +39,28 @@ def test_a_trial_rents_one_node_and_releases_it_even_after_a_kill(tmp_path):
 
         refused = cluster.run("coe", "plan", "--measure", cluster.address, "--trial", T4, cwd=tmp_path)
         assert f"no node group that can add a {T4}" in " ".join(refused.stderr.split())
+
+
+def test_a_trial_ends_if_the_type_is_sold_out_and_succeeds_when_it_is_back(tmp_path):
+    write_project(tmp_path, port=8000)
+    groups = {L4: node_group({NODE_TYPE_LABEL: L4}, cpus=4, gpus=1, max_workers=1)}
+
+    with autoscaling_cluster(groups, idle_s=20) as cluster:
+        trial = ("coe", "plan", "--measure", cluster.address, "--trial", L4)
+        with cluster.sold_out(L4):
+            refused = cluster.run(*trial, cwd=tmp_path)
+        assert f"the cloud did not launch a {L4}" in " ".join(refused.stderr.split())
+
+        done = cluster.run(*trial, cwd=tmp_path)
+        assert done.returncode == 0, done.stderr
+
+
+def test_a_trial_rents_nothing_from_an_autoscaler_that_ignores_labels(tmp_path):
+    write_project(tmp_path, port=8000)
+    groups = {name: node_group({NODE_TYPE_LABEL: name}, cpus=4, gpus=1, max_workers=1) for name in (T4, L4)}
+
+    with autoscaling_cluster(groups, settings={"RAY_enable_autoscaler_v2": "0"}) as cluster:
+        refused = cluster.run("coe", "plan", "--measure", cluster.address, "--trial", L4, cwd=tmp_path)
+
+        assert "v1 ignores labels" in " ".join(refused.stderr.split())
+        assert not cluster.lifetimes()

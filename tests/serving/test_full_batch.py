@@ -13,7 +13,7 @@ from coe.members.checks.self_check import CheckSample, sample_file
 from coe.members.devices.assignment import CPU, Device
 from coe.serving import batch_executor
 from coe.serving.batch_executor import BatchExecutor
-from coe.serving.full_batch import calibrate
+from coe.serving.full_batch import calibrate, typical_batch
 from coe.serving.pipeline import build_pipeline
 from coe.types import Member, Placement, Pool
 from coe.types.sizes import SizeCurve
@@ -92,3 +92,19 @@ def test_busy_neighbors_do_not_change_the_time_on_a_shared_gpu(model, tmp_path, 
     model.busy_replicas = 4
 
     assert executor.run(model, texts(length)).busy_s == pytest.approx(alone_s)
+
+
+@pytest.mark.parametrize("dtype", ["float32", "int64"])
+def test_a_gpu_is_timed_on_rows_of_the_data_or_else_on_random_ones(tmp_path, dtype):
+    member = Member.model_construct(name="large", runner="onnx")
+    pool = Pool.model_construct(classes=("a", "b"), input_shape=(4,), input_dtype=dtype, members=(member,))
+
+    random = typical_batch(pool, PLACEMENT, Device("T4"), tmp_path)
+    assert (random.shape, random.dtype) == ((16, 4), dtype)
+    assert 0.3 < random.mean() < 0.7
+
+    rows = np.arange(8, dtype=dtype).reshape(2, 4)
+    path = tmp_path / sample_file("large")
+    path.parent.mkdir()
+    path.write_text(CheckSample(None, rows, np.zeros(0), np.zeros(0), origin="data").to_json())
+    assert np.array_equal(typical_batch(pool, PLACEMENT, Device("T4"), tmp_path), np.tile(rows, (8, 1)))

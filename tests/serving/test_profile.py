@@ -11,7 +11,7 @@ from unittest.mock import AsyncMock
 import pytest
 
 from coe.deploy.profile import _answer_of, profile_members
-from coe.errors import InvalidInput, Unavailable
+from coe.errors import CoeError, InvalidInput, Unavailable
 from coe.types import Fleet, Member, Pool, Prices, Profile, Profiles
 
 CODE = """
@@ -101,6 +101,24 @@ def test_a_broken_member_is_named(ray_session: str, test_fleet: Fleet, folder: P
     with pytest.raises(InvalidInput, match="model 'nan': must not return NaN") as caught:
         profile_members(broken, folder, one, ray_session, batch_sizes=(1,), max_s=0.1, today=DAY)
     assert caught.value.problems[0].where == "model 'nan'"
+
+
+def test_a_model_that_fails_can_be_skipped(ray_session, test_fleet, folder):
+    (folder / "lacks_a_library.py").write_text("import not_installed\n")
+    models = pool(Member(name="absent", runner="callable", model="lacks_a_library:net"), spinning(1))
+    prices = Prices(offers=(test_fleet.prices.offer("a100"),))
+    skipped = {}
+
+    def skip(member, _offer, error):
+        skipped[member.name] = str(error)
+
+    found = profile_members(models, folder, prices, ray_session, batch_sizes=(1,), max_s=0.1, today=DAY, skip=skip)
+
+    assert [profile.member for profile in found.profiles] == ["spin-1"]
+    assert "not_installed" in skipped["absent"]
+
+    with pytest.raises(CoeError, match="not_installed"):
+        profile_members(pool(models.members[0]), folder, prices, ray_session, today=DAY, skip=skip)
 
 
 def test_the_hop_is_timed_through_ray_if_a_firewall_blocks_the_replicas_port(

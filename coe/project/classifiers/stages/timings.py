@@ -157,8 +157,9 @@ class CpuTimer:
         )
         if self.pool.is_picture and times.host_share and times.step_shares is None:
             times = self._with_step_shares(times, member, version)
-        if times.by_size is None and self._has_mixed_rows:
-            times = self._with_sizes(times, member, inputs, for_gpus=for_gpus, is_stated=bool(stated_s))
+        has_old_counts = times.work is not None and times.version == 1
+        if has_old_counts or (times.by_size is None and self._has_mixed_rows):
+            times = self._recounted(times, member, inputs, for_gpus=for_gpus, is_stated=bool(stated_s))
         if stated_s:
             return times.model_copy(update={"seconds": stated_s, "machine": GIVEN_MACHINE, "used_vnni": None})
         if times.used_vnni is None and times.machine == local_hardware.cpu_name():  # earlier releases did not record it
@@ -188,20 +189,20 @@ class CpuTimer:
     def _has_mixed_rows(self) -> bool:
         return has_mixed_sizes(item_lengths(self.rows, self.pool))
 
-    def _with_sizes(
+    def _recounted(
         self, times: CoreTimes, member: Member, inputs: Mapping[str, str], *, for_gpus: bool, is_stated: bool
     ) -> CoreTimes:
         """Add the size curves to the times of an earlier release, and replace the operations that it counted."""
         retimed = self.project.cache.get(
             f"sizes/{digest(member.name)[:16]}.yaml",
-            inputs,
+            {**inputs, "counts": "version 2"} if times.work else inputs,
             compute=lambda: self._run(member, budget_s=0.0 if is_stated else _BRIEF_S, for_gpus=for_gpus),
             read=lambda path: files.read(path, CoreTimes),
             write=files.write,
             survives_upgrade=True,
         )
         counted = {"work": retimed.work or times.work, "gpu_passes": retimed.gpu_passes}
-        return times.model_copy(update={"by_size": retimed.by_size, **counted})
+        return times.model_copy(update={"by_size": times.by_size or retimed.by_size, **counted})
 
     def _thread_speedups(self, member: Member, version: str) -> dict[int, float]:
         return self.project.cache.get(
@@ -344,10 +345,14 @@ class Timings:
         return self._cached_profiles()
 
     def measure_type(self, address: str, offer: Offer) -> list[Profile]:
-        """Profile the models on one instance type of a cluster, without storing the profiles."""
+        """Profile the models on one instance type of a cluster, without storing the profiles.
+
+        A model that fails there is skipped, unless all do.
+        """
         hardware = self._pricing.hardware
         prices = hardware.prices.model_copy(update={"offers": (offer,)})
-        return self._profile_on_cluster(address, replace(hardware, prices=prices))
+        profiles, _ = self._profile_on_cluster(address, replace(hardware, prices=prices))
+        return profiles
 
     def servers(self) -> list[ServerProfiles]:
         """Return the source of the profiles of each model whose server `coe` starts."""
@@ -473,15 +478,18 @@ class Timings:
         versions = self._model_versions()
         nodes = self._node_profiles(versions)
 
-        new = self._profile_on_cluster(address, nodes.hardware)
+        new, errors = self._profile_on_cluster(address, nodes.hardware)
 
         measured = self._valid_measurements(versions, nodes.cpu_times)
         measured += [self._with_row_costs(profile, nodes.cpu_times[profile.member]) for profile in new]
         profiles = self._all_profiles(nodes, measured)
         cache.store(PROFILES_FILE, inputs, lambda path: files.write(path, profiles))
+        if errors:
+            announce(self._project, "The other models' timings were stored.")
+            raise errors[0]
 
-    def _profile_on_cluster(self, address: str, hardware: Hardware) -> list[Profile]:
-        """Run the models on a cluster, and return their profiles except for GPUs that it only simulates."""
+    def _profile_on_cluster(self, address: str, hardware: Hardware) -> tuple[list[Profile], list[CoeError]]:
+        """Run the models on a cluster. Return their profiles, except on simulated GPUs, and the errors of the rest."""
         from coe.deploy.profile import profile_members  # imports Ray
         from coe.project.rollout import packages
 
@@ -491,6 +499,12 @@ class Timings:
         def upload_code(member: Member) -> str | None:
             references = {member.name: [member.file_references]}
             return packages(project, "cluster", references, lambda _: None).get(member.name)
+
+        errors: list[CoeError] = []
+
+        def skip(member: Member, offer: Offer, error: CoeError) -> None:
+            errors.append(error)
+            announce(project, f"Skipped {member.name} on {offer.node_type}: {str(error).rstrip('.')}.")
 
         pool = self._students.pool
         on_nodes = tuple(member for member in pool.members if not member.traits.has_own_timer)
@@ -506,13 +520,14 @@ class Timings:
             code=upload_code,
             rows=self.gpu_reruns().rows_to_rerun(self._students.data) if real_gpus else None,
             repeated=lambda profile, reply: self.gpu_reruns().save(profile, reply),  # the GPU's outputs for `rows`
+            skip=skip,
         ).profiles
 
         simulated = {profile.accelerator for profile in profiles if profile.timed_on == "simulated_node"} & real_gpus
         if simulated:
             names = ", ".join(sorted(simulated))
             announce(project, f"The cluster only simulates {names}, so plans keep using estimates for that hardware.")
-        return [profile for profile in profiles if profile.accelerator not in simulated]
+        return [profile for profile in profiles if profile.accelerator not in simulated], errors
 
     def _valid_measurements(self, versions: Mapping[str, str], cpu_times: Mapping[str, CoreTimes]) -> list[Profile]:
         """Return the stored measurements, of clusters and hosted models, that hold for the current models and rows."""
