@@ -71,6 +71,7 @@ PACKAGES: Mapping[str, tuple[str, ...]] = {
     "large_models": ("transformers",),
     "log_size": ("transformers",),
     "logged_answers": ("transformers",),
+    "unfitted_gpu_times": ("torch",),
     "logs_before_vllm": ("onnxruntime", "transformers"),
     "language_model": ("transformers",),
     "learning_curves": ("onnxruntime", "tokenizers"),

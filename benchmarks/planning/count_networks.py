@@ -28,7 +28,7 @@ def write_counts(networks: Iterable[str]) -> None:
     """Count these networks, and replace `counted_networks.json`."""
     lines = []
     for network in sorted(networks):
-        counts = {key: round(value) for key, value in count(network)}
+        counts = {key: round(value) for key, value in count(network).model_dump(exclude={"unknown_operators"}).items()}
         lines.append(f"{json.dumps(network)}: {json.dumps(counts)}")
     COUNTED.write_text("{\n" + ",\n".join(lines) + "\n}\n")
 

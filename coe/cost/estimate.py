@@ -53,6 +53,8 @@ _INTERPOLATION_ERROR = 1.02
 COUNTED_ERROR = 2.0
 """The error factor of an estimate from counted operations. On sources that it leaves out of the fit,
 `python -m benchmarks.planning.gpu_estimates` finds 1.8 for nine of ten times; the rest is for the host's part."""
+SCALED_ERROR = 3.0
+"""The error factor of an estimate for a GPU that rests on a CPU's time, wholly or for its unknown operators."""
 HOP_S = 0.003
 """The overhead of a call to a replica on another machine of the same zone."""
 HEADROOM = 1.5
@@ -80,7 +82,8 @@ class CoreTimes(ExtendedModel):
     """Timings of one member on one core of this machine."""
 
     kind: Literal["timings"] = "timings"
-    version: Literal[1] = 1
+    version: Literal[1, 2] = 2
+    """In version 1, `work` has neither recurrent steps nor unknown operators."""
     member: str
     seconds: dict[int, float]
     """Batch size -> mean CPU seconds."""
@@ -163,7 +166,7 @@ def speed_of(offer: Offer) -> Speed | None:
     t4 = _rate(accelerators.find("T4"))
     if rate is None or t4 is None:
         return None
-    return Speed(T4_CORES * rate / t4, CALL_S, error_factor=3.0)
+    return Speed(T4_CORES * rate / t4, CALL_S, error_factor=SCALED_ERROR)
 
 
 def simulated_speed(offer: Offer) -> Speed | None:
@@ -231,11 +234,15 @@ def _from_work(times: CoreTimes, offer: Offer, gpu: accelerators.Accelerator, da
     if not (seconds := _device_times_s(times, gpu)):
         return None
 
+    unknown = ", ".join(times.work.unknown_operators if times.work else ())
+    exception = f" (except {unknown}, scaled from a CPU)" if unknown else ""
+    error_factor = SCALED_ERROR if unknown else COUNTED_ERROR
+
     timings = []
     for size, device_s in sorted(seconds.items()):
         host_s = size * times.host_item_s
         p50_s = device_s + host_s + max((times.wait_s or {0: 0.0}).values())
-        p99_s = p50_s * max(COUNTED_ERROR, (times.slowest or {}).get(size, 1.0))
+        p99_s = p50_s * max(error_factor, (times.slowest or {}).get(size, 1.0))
         timings.append(
             BatchTiming(batch_size=size, latency_p50_s=p50_s, latency_p99_s=p99_s, host_s=host_s, origin="estimated")
         )
@@ -247,8 +254,8 @@ def _from_work(times: CoreTimes, offer: Offer, gpu: accelerators.Accelerator, da
         load_s=times.load_s,
         hop_p99_s=HOP_S,
         origin="estimated",
-        error_factor=COUNTED_ERROR,
-        source=f"counted operations in {times.variant}, and {_basis_of_rate(gpu, times.precision)}",
+        error_factor=error_factor,
+        source=f"counted operations in {times.variant}{exception}, and {_basis_of_rate(gpu, times.precision)}",
         date=date,
         code=times.code,
         decodes_in_threads=times.decodes_in_threads,

@@ -1,16 +1,19 @@
 """The time of a network on a GPU, from its counted operations and the GPU's sustained rates.
 
-    seconds(n) = max(calls * launch_s, n * flops / rate + (weights + n * activations) / bandwidth)
+    seconds(n) = max(calls * launch_s, n * flops / rate + (weights + n * activations) / bandwidth) + steps * step_s
 
-Kernels are launched while earlier ones run, so a batch takes the longer of the two. Nothing here depends on the speed of the
-machine that counted. `coe.cost.gpu_rates` has the constants and their sources.
+Kernels are launched while earlier ones run, so a batch takes the longer of the two. The steps of a recurrent
+layer wait for each other. Only the work of unknown operators depends on the speed of the machine that counted.
+`coe.cost.gpu_rates` has the constants and their sources.
 """
 
 from __future__ import annotations
 
+from typing import ClassVar
+
 from coe.cost.accelerators import Accelerator
 from coe.cost.gpu_rates import RATES, GpuRates
-from coe.types.base import FrozenModel, NotNegative
+from coe.types.base import ExtendedModel, NotNegative
 from coe.types.variants import Precision, Variant
 
 GIB = 2**30
@@ -21,13 +24,17 @@ LEAST_CAPABILITY: dict[Precision, float] = {"float32": 0.0, "float16": 7.0, "bfl
 GRAPH_LAUNCH_S = 16e-6
 """The host's time for each operation in ONNX Runtime, which is 3.5 times as fast as torch on one short text
 (github.com/ELS-RD/transformer-deploy)."""
+RECURRENT_STEP_S = 22e-6
+"""The latency of one step of a recurrent layer in cuDNN, fitted to DeepBench's V100 in float32."""
+CORE_FLOPS_PER_S = 5e10
+"""The rate of a CPU core in matrix products (assumed)."""
 CALL_S = 0.0003
 """The fixed time of copying a batch to the device and its result back (assumed)."""
 WORKSPACE = 1.5
 """Reserved memory as a multiple of the live activations: the allocator's blocks, and cuDNN's workspace (assumed)."""
 
 
-class Work(FrozenModel):
+class Work(ExtendedModel):
     """The operations of a network. Sizes are counts of numbers, so they hold for every precision."""
 
     calls: NotNegative
@@ -41,6 +48,14 @@ class Work(FrozenModel):
     """Read or written, per item."""
     peak_activations: NotNegative
     """The most that are alive at once, per item."""
+    recurrent_steps: NotNegative = 0.0
+    """Of all recurrent layers and directions, per batch."""
+    unknown_flops: NotNegative = 0.0
+    """What a core computes in the time of `unknown_operators`, per item."""
+    unknown_operators: tuple[str, ...] = ()
+    """The operators that could not be counted, if they take much of the time on a CPU."""
+
+    added: ClassVar[tuple[str, ...]] = ("recurrent_steps", "unknown_flops", "unknown_operators")
 
     def activations_gib(self, items: float, precision: Precision) -> float:
         """The memory that a batch needs beside the weights."""
@@ -67,8 +82,9 @@ def batch_s(work: Work, gpu: Accelerator, variant: Variant, items: float, rates:
     kernels_s = (
         items * work.flops / rate
         + items * work.depthwise_flops / (rates.depthwise_share * float32_rate)
+        + items * work.unknown_flops / float32_rate
         + moved_bytes / (rates.bandwidth_share * bandwidth)
     )
 
     launch_s = rates.launch_s if variant.engine in ("torch", "compile") else GRAPH_LAUNCH_S
-    return CALL_S + max(work.calls * unfused * launch_s, kernels_s)
+    return CALL_S + max(work.calls * unfused * launch_s, kernels_s) + work.recurrent_steps * RECURRENT_STEP_S

@@ -64,9 +64,8 @@ TRIFLE = 0.1
 """The share of a batch's time below which waiting is ignored."""
 COPY_BYTES_PER_S = 4e9
 """The rate at which a vCPU makes a tensor of a batch and copies it to a GPU (assumed)."""
-CORE_FLOPS_PER_S = 5e10
 LOAD_GIB_PER_S = 0.25
-"""The assumed speed of a core, and of loading weights, for a model that was never run."""
+"""The assumed speed of loading weights, for a model that was never run."""
 ONNX_ML_NODE = b"\x3a\x0aai.onnx.ml"
 """The serialized `domain` field of a classical ML operator. tf2onnx imports that domain even for graphs without one."""
 
@@ -232,6 +231,7 @@ def core_times(
         runs = {size: [CallTime(run.cpu_s) for run in each] for size, each in runs.items()}
     slowest = {size: max(run.total_s for run in each) / _mean_s(each) for size, each in runs.items()}
     return CoreTimes(
+        version=1 if work is None else 2,
         member=member.name,
         seconds={size: max(SHORTEST_S, fmean(run.cpu_s for run in each)) for size, each in runs.items()},
         wait_s=wait_s,
@@ -265,7 +265,7 @@ def _counted_times(member: Member, runner: Checked, pool: Pool, folder: Path, ro
         host_s = _time_preprocessing_s(runner, rows)
         return CoreTimes(
             member=member.name,
-            seconds={1: host_s + work.flops / CORE_FLOPS_PER_S},
+            seconds={1: host_s + work.flops / gpu_time.CORE_FLOPS_PER_S},
             memory_gib=runner.memory_gib(),
             load_s=runner.memory_gib() / LOAD_GIB_PER_S,
             uses_gpu=True,

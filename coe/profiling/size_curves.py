@@ -101,8 +101,10 @@ def _count_operations(runner: Checked, sample: Batch, tokens: IntArray | None) -
     def mean(field: str) -> float:
         return float(np.interp(tokens, tokens[rows], [getattr(work, field) for work in counted]).mean())
 
-    mean_work = Work(**{field: mean(field) for field in Work.model_fields})
-    return mean_work, _curve("tokens", tokens[rows].tolist(), [work.flops for work in counted])
+    means = {field: mean(field) for field in Work.model_fields if field != "unknown_operators"}
+    unknown = sorted({operator for work in counted for operator in work.unknown_operators})
+    curve = _curve("tokens", tokens[rows].tolist(), [work.flops + work.unknown_flops for work in counted])
+    return Work(**means, unknown_operators=tuple(unknown)), curve
 
 
 def _tokenizing_curve(lengths: IntArray) -> SizeCurve:

@@ -5,7 +5,7 @@ from __future__ import annotations
 import numpy as np
 import pytest
 
-from benchmarks.planning import gpu_estimates
+from benchmarks.planning import gpu_estimates, unfitted_gpu_times
 from benchmarks.planning.hardware import counted_networks
 from benchmarks.planning.published_gpu_times import MATRIX_PRODUCT_TFLOPS, published_times, quoted_times
 from coe.cost.accelerators import accelerator
@@ -51,3 +51,14 @@ def test_the_rates_are_the_fit_and_the_stated_error_covers_the_held_out_one():
         assert RATES.tflops[bits] == pytest.approx(tflops, rel=0.01)
     for ratios in (held_out, unmeasured):
         assert gpu_estimates.errors(ratios)["90% within"] <= COUNTED_ERROR
+
+
+def test_the_stated_error_covers_an_rtx_pro_6000_that_no_fit_has_seen():
+    assert gpu_estimates.errors(unfitted_gpu_times.max_q_ratios())["90% within"] <= COUNTED_ERROR
+
+
+@pytest.mark.long
+def test_the_stated_error_covers_recurrent_layers_on_a_v100_and_the_median_on_older_gpus():
+    for table, ratios in unfitted_gpu_times.recurrent_ratios():
+        assert 1 / gpu_estimates.ABSORBED < np.median(ratios) < gpu_estimates.ABSORBED, table
+        assert "V100" not in table or gpu_estimates.errors(ratios)["90% within"] <= COUNTED_ERROR

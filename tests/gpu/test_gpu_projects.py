@@ -14,9 +14,9 @@ from torch.utils.flop_counter import FlopCounterMode
 
 import coe
 from coe.cost.gpu_time import Work
-from coe.errors import InvalidInput
+from coe.errors import InvalidInput, Unavailable
 from coe.members.base import BatchReply
-from coe.members.devices import onnx_session, torch_work
+from coe.members.devices import onnx_work, torch_work
 from coe.members.devices.assignment import CPU, placed_on
 from coe.members.devices.float16_on_cpu import evaluation_mode
 from coe.members.runners.torch_runner import TorchRunner
@@ -24,6 +24,7 @@ from coe.profiling import estimate, stopwatch
 from coe.profiling.importers import import_profiles
 from coe.profiling.importers.options import ProfileOptions
 from coe.project.classifiers.stages import timings
+from coe.project.opening import kind_of
 from coe.storage import files
 from coe.types import Profiles
 from tests.gpu.gpu_case import project
@@ -57,7 +58,7 @@ def test_operations_are_counted_as_torch_counts_them_and_alike_in_onnx(tmp_path:
     torch.onnx.export(net, (x,), str(tmp_path / "net.onnx"), input_names=["x"], dynamo=False)
     with torch.inference_mode():
         in_torch = torch_work.counted(net, lambda: net(x), 4)
-    in_onnx = onnx_session.counted(tmp_path / "net.onnx", lambda session: session.run(None, {"x": x.numpy()}), 4)
+    in_onnx = onnx_work.counted(tmp_path / "net.onnx", lambda session: session.run(None, {"x": x.numpy()}), 4)
     for work in (in_torch, in_onnx):
         assert (work.calls, work.flops + work.depthwise_flops) == (4, theirs.get_total_flops() / 4)
         assert work.depthwise_flops == 2 * 9 * 1152
@@ -75,6 +76,61 @@ def test_estimates_are_the_same_from_a_slower_laptop_and_count_activations(
         found.append(project(folder, {"torch": "gpu_nets:Wide"}).profiles().find("net", "T4").timings)
     assert found[0] == found[1]
     assert 1 <= found[0][-1].memory_gib / (found[0][-1].batch_size * 12 / 1024) <= 2
+
+
+def test_check_names_an_unknown_operator_and_widens_the_range(tmp_path: Path, monkeypatch: pytest.MonkeyPatch) -> None:
+    as_large_as_resnet(monkeypatch)
+    work = RESNET.model_copy(update={"unknown_flops": 8e9, "unknown_operators": ("shop::scan",)})
+    monkeypatch.setattr(TorchRunner, "work", lambda *_: work)
+    opened = project(tmp_path, SIGN, "100/s")
+
+    (note,) = (note for note in opened.check().notes if note.code == "operators_uncounted")
+
+    assert "shop::scan" in str(note)
+    assert opened.profiles().find("net", "T4").error_factor == 3
+
+
+def test_check_warns_of_a_build_that_cannot_run(tmp_path: Path, monkeypatch: pytest.MonkeyPatch) -> None:
+    as_large_as_resnet(monkeypatch)
+    server = {"vcpus": 8, "memory_gib": 64, "usd_per_hour": 1, "accelerator": "MI300X"}
+
+    for machine, is_missing in (("aws/g4dn.xlarge", False), ({"server": server}, True)):
+        notes = project(tmp_path, SIGN, "100/s", machines=[machine]).check().notes
+        assert any(note.code == "gpu_build_missing" for note in notes) == is_missing
+
+
+def test_an_earlier_releases_counts_are_replaced_and_its_times_kept(tmp_path, monkeypatch):
+    def as_before(*args, **options):
+        return estimate.core_times(*args, **options).model_copy(update={"version": 1})
+
+    with monkeypatch.context() as earlier:
+        as_large_as_resnet(earlier)
+        earlier.setattr(timings, "core_times", as_before)
+        earlier.setattr(timings.CpuTimer, "_recounted", lambda _, times, *__, **___: times)
+        before = project(tmp_path, SIGN).profiles()
+
+    after = coe.open(tmp_path).profiles()
+
+    assert after.find("net", "T4").timings[0].latency_p50_s < before.find("net", "T4").timings[0].latency_p50_s / 5
+    assert after.find("net", "CPU-g4dn.xlarge").timings[0] == before.find("net", "CPU-g4dn.xlarge").timings[0]
+
+
+def test_a_failed_model_does_not_lose_the_timings_of_the_others(tmp_path, monkeypatch):
+    opened = project(tmp_path, SIGN, models={"net": SIGN, "other": {"torch": "gpu_nets:Fine"}})
+    offer = opened.prices.offer("g4dn.xlarge")
+    timed = [opened.profiles().find("net", "T4").model_copy(update={"origin": "measured", "error_factor": None})]
+
+    def profile_members(pool, *_, skip, **__):
+        skip(pool.member("other"), offer, Unavailable("no CUDA provider"))
+        return Profiles(profiles=tuple(timed))
+
+    monkeypatch.setattr("coe.deploy.profile.profile_members", profile_members)
+    stage = kind_of(opened).results.stages.timings
+    assert stage.measure_type("127.0.0.1:1", offer) == timed
+
+    with pytest.raises(Unavailable, match="no CUDA provider"):
+        stage.measure("127.0.0.1:1")
+    assert coe.open(tmp_path).profiles().find("net", "T4").origin == "measured"
 
 
 def test_check_names_a_tensor_that_stays_on_the_cpu(tmp_path: Path) -> None:

@@ -1,17 +1,12 @@
-"""Sessions of ONNX Runtime on the device that a model is placed on, and the operations of their graphs."""
+"""Sessions of ONNX Runtime on the device that a model is placed on."""
 
 from __future__ import annotations
 
 import importlib
-import json
-import math
-import tempfile
-from collections.abc import Callable
 from contextlib import suppress
 from pathlib import Path
 from typing import Any
 
-from coe.cost.gpu_time import Work
 from coe.errors import Unavailable
 from coe.members.devices.assignment import SIMULATE, Device, compute_threads, driver_problem, placed, unusable
 from coe.members.devices.host_memory import loading_weights
@@ -23,9 +18,6 @@ except ImportError as error:
     raise Unavailable(f"runner 'onnx' needs onnxruntime ({error}): pip install onnxruntime") from error
 
 CPU, CUDA, TENSORRT = "CPUExecutionProvider", "CUDAExecutionProvider", "TensorrtExecutionProvider"
-_WITHOUT_KERNEL = ("Reshape", "Flatten", "Squeeze", "Unsqueeze", "Shape", "Identity")
-LIVE_OPERATIONS = 1.5
-"""Live activations as a multiple of those of the largest operation: residual connections keep some more."""
 
 
 def session_of(graph: Path, member: str = "", *, tensorrt: bool = False, threads: int = 1) -> Any:
@@ -113,44 +105,11 @@ def _engine_cache(graph: Path, device: Device | None, tensorrt_version: str) -> 
         return None
 
 
-def counted(graph: Path, run: Callable[[Any], object], items: int) -> Work:
-    """The work of a graph, from the shapes in ONNX Runtime's own profile. run: passes so many items through a session."""
-    with tempfile.TemporaryDirectory() as folder:
-        options = session_options()
-        options.graph_optimization_level = ort.GraphOptimizationLevel.ORT_ENABLE_BASIC  # others are for this CPU
-        options.add_session_config_entry("session.disable_prepacking", "1")  # packed weights have no shape there
-        options.enable_profiling, options.profile_file_prefix = True, f"{folder}/profile"
-        session = ort.InferenceSession(str(graph), options, providers=[CPU])
-        run(session)
-        events = json.loads(Path(session.end_profiling()).read_bytes())
-    passes = max(1, sum(event["name"] == "model_run" for event in events))
-    nodes = [e["args"] for e in events if e["name"].endswith("_kernel_time") and e["args"].get("output_type_shape")]
-    sums = dict.fromkeys(("calls", "weights", "flops", "depthwise_flops", "activations"), 0.0)
-    largest: dict[str, float] = {}
-    for node in (node for node in nodes if node["op_name"] not in _WITHOUT_KERNEL):
-        read, written = (
-            [next(iter(each.values())) for each in node[key]] for key in ("input_type_shape", "output_type_shape")
-        )
-        size = math.prod(written[0])
-        stored = int(node["parameter_size"]) / max(1, int(node["parameter_size"]) + int(node["activation_size"]))
-        read_size, stored = (size, 0.0) if node["op_name"] == "Gather" else (sum(map(math.prod, read)), stored)
-        moved = (1 - stored) * read_size + size
-        is_depthwise = node["op_name"] == "Conv" and read[1][1] == 1 < read[0][1]
-        sums["calls"] += 1 / passes
-        sums["weights"] += stored * read_size / passes
-        sums["activations"] += moved / items
-        sums["depthwise_flops" if is_depthwise else "flops"] += _flops(node["op_name"], read, written[0]) / items
-        largest[node["node_index"]] = largest.get(node["node_index"], 0.0) + moved / items
-    return Work(**sums, peak_activations=LIVE_OPERATIONS * max(largest.values(), default=0.0))
-
-
-def _flops(operation: str, read: list[list[int]], written: list[int]) -> float:
-    if operation in ("Conv", "ConvInteger", "ConvTranspose"):
-        return 2 * math.prod(read[0] if operation == "ConvTranspose" else written) * math.prod(read[1][1:])
-    if operation == "Gemm":
-        return 2 * written[0] * math.prod(read[1])
-    if "MatMul" in operation:
-        return 2 * math.prod(written) * read[0][-1]
-    if operation in ("LSTM", "GRU", "RNN"):
-        return 2 * math.prod(read[0][:2]) * (math.prod(read[1]) + math.prod(read[2]))
-    return 0.0
+def profiling_session(graph: Path, folder: Path) -> Any:
+    """Return a session on the CPU that writes the shapes and the time of each node to a file in a folder."""
+    options = session_options()
+    options.graph_optimization_level = ort.GraphOptimizationLevel.ORT_ENABLE_BASIC  # others are for this CPU
+    options.add_session_config_entry("session.disable_prepacking", "1")  # packed weights have no shape there
+    options.enable_profiling = True
+    options.profile_file_prefix = str(folder / "profile")
+    return ort.InferenceSession(str(graph), options, providers=[CPU])

@@ -31,7 +31,7 @@ from coe.members.hub.engines import Engine, Inputs, Network
 from coe.members.hub.image_processor import ImageProcessor, is_oversized
 from coe.members.hub.quantization import saved_bytes
 from coe.members.hub.source import CONFIG, Source
-from coe.members.hub.weightless import SkippingProducts, build_without_weights, expert_weights
+from coe.members.hub.weightless import SkippingProducts, build_without_weights, expert_weights, has_no_weights
 from coe.members.images.steps import ImagePipeline
 from coe.members.label_scores import sigmoid_scores
 from coe.members.preprocessing import Step
@@ -148,7 +148,7 @@ class Task(ABC):
                 self.engine = served
 
         if source.graph is not None:
-            from coe.members.devices.onnx_session import counted
+            from coe.members.devices.onnx_work import counted
 
             return counted(source.folder / source.graph, lambda session: run(engines.in_session(session)), len(items))
 
@@ -172,6 +172,9 @@ class Task(ABC):
         n_experts = next(filter(None, (getattr(config, name, None) for name in _EXPERT_COUNTS)), None)
         n_active = getattr(config, "num_experts_per_tok", None)
         if not isinstance(n_experts, int) or not isinstance(n_active, int):
+            return work
+
+        if work.weights >= expert_weights(network) and not has_no_weights(network):  # a grouped product reads them all
             return work
 
         unread = expert_weights(network) * (1 - n_active / n_experts)

@@ -47,7 +47,8 @@ from coe.members.base import Batch, BatchReply, Runner
 from coe.members.code import weight_files
 from coe.members.devices.assignment import CPU, placed_on, spare_threads
 from coe.members.devices.fitness import GpuFitness, graph_fitness
-from coe.members.devices.onnx_session import counted, session_of
+from coe.members.devices.onnx_session import session_of
+from coe.members.devices.onnx_work import counted
 from coe.members.images.geometry import Geometry, Pixels, stack_channels_first
 from coe.members.images.options import IMAGE_OPTIONS, cropped_pool, image_options, read_geometry, states_geometry
 from coe.members.images.steps import ImagePipeline, crop_steps

@@ -11,7 +11,7 @@ import numpy as np
 
 from coe.cascade.evaluate import route
 from coe.cost.capacity import REPLICA_CALL_S
-from coe.cost.estimate import CoreTimes, extended_to, gpu_of
+from coe.cost.estimate import COUNTED_ERROR, SCALED_ERROR, CoreTimes, extended_to, gpu_of
 from coe.cost.gpu_rates import RATES
 from coe.deploy.gpu_packages import build_warnings
 from coe.errors import Command, Infeasible, InvalidInput
@@ -128,6 +128,22 @@ def unmeasured_gpus(plan: Plan, times: Mapping[str, CoreTimes]) -> Iterator[Note
             f"coe has no published measurement of the {name} in {precision}, so its speed is estimated from its "
             f"datasheet alone. To time the models on it, run: {Command('plan', '--measure', 'auto')}",
         )
+
+
+def uncounted_operators(plan: Plan, times: Mapping[str, CoreTimes]) -> Iterator[Note]:
+    """Yield a warning for each model whose estimate on a planned GPU includes operators that could not be counted."""
+    estimates = timing_estimates(plan.profile_origins)
+    on_gpus = (p for p in plan.placements if p.deployment in estimates and not p.api and gpu_of(plan.device(p)))
+
+    for model in sorted({member for placement in on_gpus for member in placement.members} & times.keys()):
+        work = times[model].work
+        if work is not None and work.unknown_operators:
+            yield Note(
+                "operators_uncounted",
+                f"{model} spends much of its time in {', '.join(work.unknown_operators)}, which coe cannot count. That "
+                f"part is scaled from this CPU, so its GPU time may be off by a factor of {SCALED_ERROR:g} instead of "
+                f"{COUNTED_ERROR:g}. To measure it, run: {Command('plan', '--measure', 'auto')}",
+            )
 
 
 def float16_saving(

@@ -17,6 +17,7 @@ from coe.project.classifiers.check.gpu_notes import (
     changed_decisions,
     fitness_notes,
     float16_saving,
+    uncounted_operators,
     unmeasured_gpus,
 )
 from coe.project.classifiers.stages.deployments import measurement_file
@@ -62,6 +63,7 @@ def timing_notes(project: ProjectFolder, stages: Stages, plan: Plan, request: Pl
             yield from fitness_notes(plan, model, fitness[model], request.profiles)
         yield from nodes.variant_notes(used_models)
         yield from unmeasured_gpus(plan, nodes.cpu_times)
+        yield from uncounted_operators(plan, nodes.cpu_times)
         yield from build_notes(plan, project.folder, request.profiles)
         yield from _changed_decision_notes(stages, plan)
 
