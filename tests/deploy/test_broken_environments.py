@@ -6,7 +6,7 @@ import click
 import pytest
 
 from coe import serve
-from coe.cli.main import main
+from coe.cli.main import run
 from coe.deploy import doctor
 from coe.utils import capabilities
 
@@ -36,5 +36,5 @@ def test_a_deleted_working_directory_is_named(tmp_path, monkeypatch, capsys):
     monkeypatch.chdir(tmp_path / "job")
     (tmp_path / "job").rmdir()
 
-    assert main(["init", "shop"]) == 1
+    assert run(["init", "shop"]) == 1
     assert "the working directory has been deleted" in capsys.readouterr().err

@@ -67,8 +67,8 @@ def _is_served_version(project: ClassifierProject) -> bool:
     if served is None:
         return False
 
-    listed_types = {offer.node_type for offer in project.prices.offers}
-    has_types = all(placement.node_type in listed_types for placement in served.placements)
+    listed_types = {offer.machine_type for offer in project.prices.offers}
+    has_types = all(served.offer(placement.node_type).machine_type in listed_types for placement in served.placements)
     return has_types and not changed_models(project, project.stages, served)
 
 
