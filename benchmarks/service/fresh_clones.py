@@ -57,11 +57,14 @@ SETTINGS = {
 class Team:
     """Runs each command in a new copy of the committed files, and sends the clients' queries."""
 
-    def __init__(self, cluster: StockCluster, commit: Path, port: int) -> None:
-        self._is_answered: list[bool] = []
+    def __init__(
+        self, cluster: StockCluster, commit: Path, port: int, application: str = "digits", route: str = ""
+    ) -> None:
+        self._application = application
+        self.is_answered: list[bool] = []
         self._cluster = cluster
         self._commit = commit
-        self._client = httpx.Client(base_url=f"http://127.0.0.1:{port}", timeout=120, trust_env=False)
+        self._client = httpx.Client(base_url=f"http://127.0.0.1:{port}{route}", timeout=120, trust_env=False)
 
         rows = np.loadtxt(commit / "digits.csv", delimiter=",", skiprows=1)
         self._rows = rows[np.isin(rows[:, -1], (1, 8, 9))]
@@ -69,13 +72,13 @@ class Team:
 
     def step(self, name: str, *command: str) -> dict[str, object]:
         """Run a command under traffic, and describe the service after some more queries."""
-        first = len(self._is_answered)
-        before = self._replicas()
+        first = len(self.is_answered)
+        before = self.replicas()
         self.run(*command)
         self.wait_for_queries(CHECKED_QUERIES)
 
-        replicas = self._replicas()
-        is_answered = self._is_answered[first:]
+        replicas = self.replicas()
+        is_answered = self.is_answered[first:]
         row = {
             "step": name,
             "queries": len(is_answered),
@@ -96,8 +99,8 @@ class Team:
 
     def wait_for_queries(self, count: int) -> None:
         """Return when that many further queries have ended."""
-        total = len(self._is_answered) + count
-        while len(self._is_answered) < total:
+        total = len(self.is_answered) + count
+        while len(self.is_answered) < total:
             time.sleep(0.2)
 
     @contextmanager
@@ -129,11 +132,12 @@ class Team:
             print(error.response.text if isinstance(error, httpx.HTTPStatusError) else repr(error), flush=True)
             answers = [None] * len(rows)
 
-        self._is_answered += [answer is not None for answer in answers]
+        self.is_answered += [answer is not None for answer in answers]
         self._is_correct += [answer == f"{label:.0f}" for answer, label in zip(answers, rows[:, -1], strict=True)]
 
-    def _replicas(self) -> dict[str, set[str]]:
-        deployments = self._cluster.applications()["digits"]["deployments"]
+    def replicas(self) -> dict[str, set[str]]:
+        """Return the IDs of each model's replicas."""
+        deployments = self._cluster.applications()[self._application]["deployments"]
         models = {name.partition("@")[0]: entry for name, entry in deployments.items() if "@" in name}
         return {name: {replica["replica_id"] for replica in entry["replicas"]} for name, entry in models.items()}
 
@@ -150,7 +154,7 @@ def write_project(folder: Path, port: int) -> None:
     (folder / "coe.yaml").write_text(yaml.safe_dump(SETTINGS | {"service": {"port": port}}, sort_keys=False))
 
 
-def add_noise(path: Path) -> None:
+def add_noise(path: Path, scale: float = 0.7) -> None:
     """Damage the convolutions of a network."""
     from safetensors.numpy import load_file, save_file
 
@@ -158,7 +162,7 @@ def add_noise(path: Path) -> None:
     weights = {name: values.copy() for name, values in load_file(path).items()}
     for values in weights.values():
         if values.ndim == 4:
-            values += rng.normal(0, 0.7 * values.std(), values.shape).astype(np.float32)
+            values += rng.normal(0, scale * values.std(), values.shape).astype(np.float32)
     save_file(weights, path)
 
 
