@@ -96,6 +96,7 @@ nav:
           - deploy.md
           - ray-versions.md
           - updates.md
+          - services.md
           - monitoring.md
           - cost-reports.md
           - replanning.md

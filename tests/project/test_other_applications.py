@@ -67,7 +67,7 @@ def from_file(entry: dict[str, Any]) -> Details:
 
 def project(folder: Path, name: str = "", route: str = "/") -> coe.Project:
     write_quick_starter(folder)
-    text = (folder / "coe.yaml").read_text()
+    text = (folder / "coe.yaml").read_text().removeprefix(f"name: {folder.name}\n")
     named = f"name: {name}\n" if name else ""
     (folder / "coe.yaml").write_text(f"{named}{text}\nservice: {{route_prefix: {route}}}\n")
     return coe.open(folder)
