@@ -31,7 +31,7 @@ Details = Annotated[bool, typer.Option("--details", help="Print everything, inst
 
 def init(
     folder: Annotated[
-        Path, typer.Argument(metavar="[FOLDER]", help="Project folder; created if missing.", show_default=False)
+        Path, typer.Argument(metavar="FOLDER", help="Project folder; created if missing.", show_default=False)
     ] = HERE,
     llm: Annotated[
         bool,
@@ -41,12 +41,16 @@ def init(
         str | None,
         typer.Option(metavar="NAME", help="A Hugging Face Hub model, for the texts or images in the folder."),
     ] = None,
+    ensemble: Annotated[
+        bool, typer.Option("--ensemble", help="Create the manual's project: an ensemble on two GPU types.")
+    ] = False,
 ) -> None:
     """Create a coe.yaml for the models and data in a folder, or a starter project.
 
     \b
     Example:
       coe init try-it && cd try-it && coe check
+      coe init --ensemble try-it && serve run coe.serve:app project=try-it
       coe init --model unitary/toxic-bert
       coe init --llm try-it && cd try-it && coe gateway
     """
@@ -58,20 +62,22 @@ def init(
     there = "" if folder == HERE else f"cd {shlex.quote(str(folder))} && "
     if llm and model:
         raise InvalidInput(Problem("--model", "does not apply to an LLM gateway", remedy="remove --llm"))
+    refuse_together(ensemble=ensemble, llm=llm, model=model)
 
     # The files may be somebody else's, so nothing is agreed.
-    if not llm and (text := write_proposal(folder, model)) is not None:
+    is_example = llm or ensemble
+    if not is_example and (text := write_proposal(folder, model)) is not None:
         print(text)
         say(f"wrote coe.yaml without loading any model. Review it, then run: {there}coe check")
         return
-    say(f"wrote {', '.join(write_starter(folder, llm=llm))}")
-    if not llm and count_images(folder) > 1:
+    say(f"wrote {', '.join(write_starter(folder, llm=llm, ensemble=ensemble))}")
+    if not is_example and count_images(folder) > 1:
         say(
             "coe.yaml is an example that ignores your photos: to use them, move them into a subfolder, and set `data` to it"
         )
     if not models_in(folder, folder):
         agree_to_folder(folder)
-    elif not llm:
+    elif not is_example:
         say(
             "this folder has models but no data file, so coe.yaml is an example: add your models and labeled data to it"
         )
@@ -81,13 +87,11 @@ def init(
 def check(
     folder: Annotated[
         Path,
-        typer.Argument(metavar="[FOLDER|LOG]", help="Project folder, or a request log.", show_default=False),
+        typer.Argument(metavar="FOLDER|LOG", help="Project folder, or a request log.", show_default=False),
     ] = HERE,
     more: Annotated[
         list[Path] | None,
-        typer.Argument(
-            metavar="[LOG...]", help="More files of the same log; an OpenAI batch has two.", show_default=False
-        ),
+        typer.Argument(metavar="LOG", help="More files of the same log; an OpenAI batch has two.", show_default=False),
     ] = None,
     as_json: AsJson = False,
     yes: Yes = False,
@@ -339,12 +343,12 @@ def _print_statement(
 
 def plan(
     words: Annotated[
-        list[str] | None, typer.Argument(metavar="[FOLDER]", help="Project folder with a coe.yaml.", show_default=False)
+        list[str] | None, typer.Argument(metavar="FOLDER", help="Project folder with a coe.yaml.", show_default=False)
     ] = None,
     what_if: Annotated[
         list[str] | None,
         typer.Option(
-            "--what-if", metavar="KEY=VALUE ...", help="Compare with a different load, SLO, guarantee or price."
+            "--what-if", metavar="KEY=VALUE ...", help="Compare with a different load, SLO, price or `defaults`."
         ),
     ] = None,
     against: Annotated[
@@ -404,6 +408,7 @@ def plan(
       coe plan
       coe plan --details
       coe plan --what-if load=400/s aws/g4dn.xlarge=0.10
+      coe plan --what-if defaults=2
       coe plan --against main-plan.yaml --at-most 10%
       coe plan --yaml
       coe plan --write cluster

@@ -75,7 +75,7 @@ class ProjectFolder:
 
         self.file: ProjectFile = self._read_file()
         self.cache = ProjectCache(self.folder)
-        self.name = self.file.name or _default_name(self.folder.resolve().name)
+        self.name = self.file.name or default_name(self.folder.resolve().name)
         self.progress: Progress = progress or _ignore_progress
         self.go_on = go_on
         recall_service(self)
@@ -197,7 +197,7 @@ def showing(project: ProjectFolder, activity: str) -> Iterator[None]:
         project.progress(Activity(activity), 1, 1)
 
 
-def _default_name(folder_name: str) -> str:
+def default_name(folder_name: str) -> str:
     """Derive a project's name from its folder's: ``Kündigung März`` becomes ``Kundigung-Marz``."""
     name = "-".join(folder_name.split())
     if re.fullmatch(NAME, name) and len(name) <= 100:

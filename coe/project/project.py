@@ -161,7 +161,7 @@ class Project(ClassifierProject):
             groups: The group of each row, such as a patient id, if the rows are not independent.
             overwrite: Whether to replace a `coe.yaml` that was edited. An unedited one is always replaced.
             go_on: Approves requests to hosted models and to running Ray Serve applications, as for `Project`.
-            **keys: Other keys of `coe.yaml`, such as `cascade` or `service`.
+            **keys: Other keys of `coe.yaml`, such as `cascade` or `service`. Pass ``defaults=2`` for a new project.
 
         Returns:
             The project. Every command accepts its folder.

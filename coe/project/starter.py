@@ -14,7 +14,7 @@ import numpy as np
 
 from coe.errors import InvalidInput, Problem
 from coe.project.file import FILE
-from coe.project.folder import _default_name
+from coe.project.folder import default_name
 from coe.project.proposal import hub_proposal, proposal
 from coe.storage import files
 from coe.storage.parsing import flow_yaml
@@ -59,7 +59,7 @@ def write_starter(folder: Path, *, llm: bool = False, ensemble: bool = False) ->
 
 def _name_line(folder: Path) -> str:
     """Return the key `name`, so that the service stays the same if the folder is renamed or cloned."""
-    return f"name: {flow_yaml(_default_name(folder.resolve().name))}\n"
+    return f"name: {flow_yaml(default_name(folder.resolve().name))}\n"
 
 
 def _stored(name: str) -> str:

@@ -54,7 +54,8 @@ def test_an_example_is_short_and_its_guide_serves_it(folder: Path) -> None:
 
 def test_a_starter_with_language_models_is_the_example(tmp_path: Path) -> None:
     for name in write_starter(tmp_path / "new", llm=True):
-        assert (tmp_path / "new" / name).read_text() == (EXAMPLES / "language-models" / name).read_text()
+        written = (tmp_path / "new" / name).read_text().removeprefix("name: new\n")
+        assert written == (EXAMPLES / "language-models" / name).read_text()
 
 
 @pytest.mark.slow

@@ -101,7 +101,7 @@ PROJECT_FILE = {
     "no latency": Case("needs exactly one latency", "promise: {accuracy: within 3% of large, load: 5/s}"),
     "no machines": Case("machines: is missing", "machines: null"),
     "no promise": Case("promise: is missing", "promise: null"),
-    "next step": Case(": coe up", choice="coe plan", is_warning=True),
+    "next step": Case(": serve run", choice="coe plan", is_warning=True),
 }
 
 MODELS = {

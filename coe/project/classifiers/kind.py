@@ -6,16 +6,19 @@ Methods import what they need when they are called, so that opening a project st
 from __future__ import annotations
 
 import json
-from collections.abc import Callable
+import shlex
+from collections.abc import Callable, Mapping
 from dataclasses import asdict, replace
 from functools import cached_property, partial
 from pathlib import Path
 from typing import TYPE_CHECKING
 
-from coe.errors import CannotCertify, Command, GateExceeded, InvalidInput, Problem
+from coe.errors import CannotCertify, Command, GateExceeded, InvalidInput, Problem, command_folder
 from coe.members.deployment_entry import running_applications
 from coe.project import consent
-from coe.project.folder import run_as_reader
+from coe.project.defaults_change import KEY as DEFAULTS
+from coe.project.defaults_change import defaults_change
+from coe.project.folder import log, run_as_reader
 from coe.project.history import pinned_histories
 from coe.project.kind import (
     BenchOptions,
@@ -88,7 +91,7 @@ class Classifiers(ProjectKind):
         if as_json:
             return Output(verbatim=json_text(check.as_dict()), notes=notes, failure=failure)
         if failure is None:
-            notes += [_next_step(check, self.results), *price_age_notes(check.plan.offers)]
+            notes += [*price_age_notes(check.plan.offers), _next_step(check, self.results)]
         return Output(str(check), notes=notes, failure=failure)
 
     def plan(self, options: PlanOptions, notify: Notify) -> Output:
@@ -125,14 +128,18 @@ class Classifiers(ProjectKind):
         from coe.project.classifiers.check.placement_choice import placement_text
         from coe.project.classifiers.keys.placement_key import plan_as_yaml
 
+        unpriced = self._unpriced(options.what_if)
         if options.as_json:
-            return Output(verbatim=plan.model_dump_json(indent=1, exclude_none=True))
+            return Output(verbatim=plan.model_dump_json(indent=1, exclude_none=True), notes=unpriced)
         if options.as_yaml:
-            return Output(verbatim=plan_as_yaml(plan))
+            return Output(verbatim=plan_as_yaml(plan), notes=unpriced)
 
         if options.what_if:
             changes = ", ".join(f"{key}={value}" for key, value in options.what_if.items())
-            return _plan_diff(current, plan, ("now", changes), max_increase=None)
+            output = _plan_diff(current, plan, ("now", changes), max_increase=None)
+            if DEFAULTS in options.what_if:
+                return Output(self._defaults_text(options.what_if, plan, output.verbatim))
+            return output
         if options.against is not None:
             before = files.read(options.against, Plan)
             return _plan_diff(before, plan, (str(options.against), "now"), options.max_increase)
@@ -153,6 +160,33 @@ class Classifiers(ProjectKind):
         trade_offs = "\n".join(self._trade_offs(plan).lines())
         paragraphs = (self.results.estimate().details(), placement, trade_offs, plan.explain(self.results.profiles()))
         return Output("\n\n".join(filter(None, paragraphs)))
+
+    def _defaults_text(self, what_if: Mapping[str, str], plan: Plan, comparison: str) -> str:
+        """Return the keys that another table of defaults would set, the compared plans, and what those leave out."""
+        from coe.project.classifiers.check.newer_defaults import is_covered_by_tip, keys_without_effect
+        from coe.project.classifiers.keys.monitoring import audit_forecast, audits_of, monitoring_line
+
+        change = defaults_change(self.results, what_if[DEFAULTS])
+        keys = change.describe(skipped=keys_without_effect(self.results.stages))
+
+        # A plan's cost has no fees for audits.
+        table = self.results.predictions()
+        forecast = audit_forecast(plan, audits_of(change.settings, plan, table), table)
+        audits = monitoring_line(change.settings, plan, forecast) if ("monitoring",) in change.rows else ""
+
+        check = self.results.estimate(is_brief=True)
+        estimates = [note for note in check.all_notes if is_covered_by_tip(check, note)]
+        remarks = "\n".join(filter(None, [audits, *self._unpriced(what_if), *estimates]))
+        return "\n\n".join([keys, comparison.rstrip(), remarks])
+
+    def _unpriced(self, what_if: WhatIf) -> list[str]:
+        """Return a sentence for each consequence of a what-if that its plan leaves out."""
+        if not what_if or DEFAULTS not in what_if:
+            return []
+
+        from coe.project.classifiers.check.newer_defaults import unpriced_lines
+
+        return unpriced_lines(defaults_change(self.results, what_if[DEFAULTS]), self.results.stages)
 
     def _trade_offs(self, plan: Plan) -> TradeOffs:
         from coe.scheduler.trade_offs import trade_offs
@@ -308,9 +342,13 @@ class Classifiers(ProjectKind):
     def estimate(self, load: Load, what_if: WhatIf, *, is_brief: bool = False) -> Check:
         from coe.project.classifiers.shared_check import check_with_record
 
+        for line in self._unpriced(what_if):
+            log.warning(line)
         return check_with_record(self.results, load, what_if, is_brief=is_brief)
 
     def find_plan(self, load: Load, what_if: WhatIf) -> Plan:
+        for line in self._unpriced(what_if):
+            log.warning(line)
         return self.results.stages.plans.plan(load=load, what_if=what_if)
 
     def cost_report(self) -> Report:
@@ -331,21 +369,22 @@ def _next_step(check: Check, project: ClassifierProject) -> str:
     if check.is_choice_open:
         return "\nnext: choose in coe.yaml, as described above. Until then, coe up serves the more expensive plan"
 
-    label = "then" if check.best_tip else "\nnext"  # a tip ends the text as its next step
     if (pinned := next(pinned_histories(project.cache), None)) is not None:
         resume = pinned.up_command("--resume")
-        return f"{label}: {resume}   (ends the pin, and deploys this plan), or {Command('plan')}   (details)"
+        return f"\nnext: {resume}   (ends the pin, and deploys this plan)"
     if check.plan_change is not None and check.plan_change.changes_fleet:
         from coe.project.on_cluster import update_command
 
-        return f"{label}: {update_command(project)}   (applies the new plan), or {Command('plan')}   (details)"
+        return f"\nnext: {update_command(project)}   (applies the new plan)"
     if running_applications(check.plan):
         deploy = Command("up", "--address", "ADDRESS")
-        return f"{label}: {deploy}   (on your application's cluster), or {Command('plan')}   (details)"
+        return f"\nnext: {deploy}   (on your application's cluster)"
     if obstacle := local_obstacle(check.plan, None if missing_data(project) else project.profiles()):
         write = Command("plan", "--write", "cluster")
-        return f"{label}: {write}   (files for a cluster, since {obstacle}), or {Command('plan')}   (details)"
-    return f"{label}: {Command('up', '--local')}   (runs every model on this machine), or {Command('plan')}   (details)"
+        return f"\nnext: {write}   (files for a cluster, since {obstacle})"
+
+    folder = shlex.quote(str(command_folder.get() or "."))
+    return f"\nnext: serve run coe.serve:app project={folder}   (details: {Command('plan', '--details')})"
 
 
 def _arrival_times(options: SimulateOptions, plan: Plan) -> FloatArray:

@@ -44,11 +44,11 @@ from coe.project.classifiers.stages.row_outputs import RowOutputs, run_models
 from coe.project.classifiers.stages.self_contained import is_self_contained, packages_fingerprint
 from coe.project.folder import ProjectFolder, announce, location
 from coe.storage import files
-from coe.utils.progress import UnevenStep
 from coe.types import Member, Pool
 from coe.types.notes import Note, dump_notes, load_notes, with_code
 from coe.types.strata import Strata
 from coe.types.tables import PredictionTable
+from coe.utils.progress import UnevenStep
 from coe.utils.release import release_id
 
 REVISIONS_FILE = "revisions.json"
