@@ -27,6 +27,7 @@ OTHER_PROGRAMS = {
     "--labels",
     "--max-concurrency",
     "--max-model-len",
+    "--platform",
     "--secret",
     "--task",
     "--tensor-parallel-size",
