@@ -14,22 +14,32 @@ from typing import Any
 import numpy as np
 import ray
 from numpy.typing import NDArray
-from ray.serve.handle import DeploymentHandle
+from ray.serve.exceptions import RayServeException
+from ray.serve.handle import DeploymentHandle, DeploymentResponse
 
 from coe.deploy.applications import quiet
 from coe.deploy.served_plans import prefix_in
+from coe.errors import Unavailable
 from coe.members.checks.output_changes import output_changes
 from coe.members.checks.self_check import LOW_PRECISION_TOLERANCE
+from coe.serving.replica_discovery import running_replicas
 from coe.types import Placement, Plan
+from coe.types.records import MAX_STARTUP_S
 from coe.types.tables import PredictionTable
+from coe.utils import capabilities
 from coe.utils.event_loop import outside_event_loop
 from coe.utils.private_api import route_in_separate_loop
 
 Predict = Callable[[NDArray[Any]], NDArray[Any]]
 
 ANSWER_S = 60.0
-"""Seconds in which a model has to answer one row; a slower one is known by its late answers."""
+"""Seconds in which a model has to answer one row; a replica that is still working gets more."""
 ALERT_S = 5.0
+CALL_S = 5.0
+"""The time for which a replica is watched before its running call is suspected of hanging."""
+HUNG = "TimeoutError: its replica hung or crashed"
+_DRAWS_PER_REPLICA = 5
+"""Without broadcasts, Serve chooses the replicas at random. So many calls miss one about once in 150 times."""
 _LAST_LINE = re.compile(r"^[\w.]*(?:Error|Exception|Exit|Interrupt|Problem|InvalidInput|Unavailable)\b.*", re.MULTILINE)
 
 
@@ -41,12 +51,14 @@ def faults(application: str, plan: Plan, row: NDArray[Any], certified: Predictio
     """
     found: dict[str, str] = {}
     with _model_handles(application, plan) as handles:
-        asked = {placement.members: handle.predict.remote(row) for placement, handle in handles}
-        for members, response in asked.items():
+        asked = {placement.members: (handle, handle.predict.remote(row)) for placement, handle in handles}
+        for members, (handle, response) in asked.items():
             try:
-                reply = response.result(timeout_s=ANSWER_S)
-            except TimeoutError:
+                reply = _await_reply(handle, response)
+            except TimeoutError:  # no replica has started
                 continue
+            except ray.exceptions.RayActorError:
+                found |= dict.fromkeys(members, HUNG)
             except ray.exceptions.RayTaskError as error:
                 found |= dict.fromkeys(members, exception_in(str(error)))
             except Exception as error:  # what the model raised, where replies come past Ray
@@ -58,6 +70,61 @@ def faults(application: str, plan: Plan, row: NDArray[Any], certified: Predictio
                         found |= _difference(member, probs, certified, len(plan.pool.labels))
                 found |= reply.model_errors or {}
     return found
+
+
+def _await_reply(handle: DeploymentHandle, response: DeploymentResponse) -> Any:
+    """Return a model's reply. A slow call ends by itself, and a hung one with its replica's health check."""
+    try:
+        return response.result(timeout_s=ANSWER_S)
+    except TimeoutError:
+        _wait_for_calls(handle)
+        return response.result(timeout_s=CALL_S)
+
+
+@outside_event_loop
+def wait_for_hung_replicas(application: str, plan: Plan, notify: Callable[[str], None]) -> None:
+    """Wait until no replica is stuck in a call. Ray Serve calls a hung one healthy until its watchdog's limit."""
+    if not ray.is_initialized():  # a handle would start a cluster of its own
+        return
+
+    with _model_handles(application, plan) as handles:
+        for placement, handle in handles:
+            if not _wait_for_calls(handle, CALL_S):
+                notify(
+                    f"a call to {placement.label} has not returned; waiting until it does, or its replica is replaced"
+                )
+                _wait_for_replacements(handle)
+
+
+def _wait_for_calls(handle: DeploymentHandle, timeout_s: float | None = None) -> bool:
+    """Wait for the calls that a deployment is running now. Return whether all have ended, and no replica with them."""
+    replicas = len(running_replicas(handle.app_name).get(handle.deployment_name, ()))
+    if not replicas:
+        return True
+
+    try:
+        if capabilities.BROADCAST.is_available:
+            handle.broadcast("finish_calls").results(timeout_s=timeout_s)
+        else:
+            for response in [handle.finish_calls.remote() for _ in range(_DRAWS_PER_REPLICA * replicas)]:
+                response.result(timeout_s=timeout_s)
+    except (TimeoutError, ray.exceptions.RayActorError):
+        return False
+    except (ray.exceptions.RayError, RayServeException):  # a replica of an earlier release lacks the method
+        pass
+    return True
+
+
+def _wait_for_replacements(handle: DeploymentHandle) -> None:
+    """Wait until a deployment's hung replicas have ended and another one responds, or raise `Unavailable`."""
+    for _ in running_replicas(handle.app_name).get(handle.deployment_name, ()):
+        if _wait_for_calls(handle):
+            break
+
+    try:
+        handle.self_check_alerts.remote().result(timeout_s=MAX_STARTUP_S)
+    except (TimeoutError, ray.exceptions.RayActorError):
+        raise Unavailable(f"{handle.deployment_name} hung, and no new replica has started. Run: serve status") from None
 
 
 @outside_event_loop

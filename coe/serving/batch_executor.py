@@ -18,6 +18,7 @@ from coe.members.devices.assignment import CPU, Device, is_out_of_memory
 from coe.members.interface import ServerLost
 from coe.router.queries import DeviceLost, MemberReply
 from coe.serving.gpu_turns import GpuTurns
+from coe.serving.watchdog import Watchdog
 from coe.types.batch_times import TimedBatch
 
 log = logging.getLogger("coe.member")
@@ -41,6 +42,7 @@ class BatchExecutor:
         device: Its device.
         probe: A batch that shows after a failure whether a GPU is still usable.
         simulated_s: On a simulated accelerator, returns the least time that a batch of a given size takes.
+        watchdog: Detects a batch that never ends.
 
     Attributes:
         full_batch: The time of a full batch, which every reply carries.
@@ -54,7 +56,9 @@ class BatchExecutor:
         device: Device = CPU,
         probe: Batch | None = None,
         simulated_s: Callable[[int], float] | None = None,
+        watchdog: Watchdog | None = None,
     ) -> None:
+        self.watchdog = watchdog or Watchdog()
         self.device = device
         self._node = node
         self._probe = probe
@@ -67,7 +71,8 @@ class BatchExecutor:
 
     def run(self, runner: Checked, batch: Batch) -> MemberReply:
         """Return a model's reply to a batch, with the busy time."""
-        return self.timed(partial(self._untimed_reply, runner, batch), len(batch))
+        work = partial(self._untimed_reply, runner, batch)
+        return self.watchdog.run(partial(self.timed, work, len(batch)), batch)
 
     def predict(self, runner: Checked, batch: Batch, *, is_preprocessed: bool = False) -> BatchReply:
         """Return a model's outputs for a batch, with NaN for each item that fails even alone.

@@ -35,9 +35,12 @@ from coe.serving.replica_discovery import Addressable
 from coe.serving.replica_server import PredictBatch, ReplicaServer
 from coe.serving.self_check_alerts import DEVICE
 from coe.serving.transport import Address
+from coe.serving.watchdog import Watchdog
 from coe.types import ApiPrice, Offer, Placement, Pool
 
 log = logging.getLogger("coe.member")
+
+CALL_POLL_S = 0.05
 
 
 class MemberReplica(Addressable):
@@ -48,12 +51,13 @@ class MemberReplica(Addressable):
         placement: The models to load, with their batch size and their share of the device.
         base_dir: The folder of the project's code and weights.
         offer: The instance type of this node.
+        slo_s: The plan's latency SLO.
 
     Raises:
         Unavailable: The instance type has a GPU that a model cannot use. The replica then does not start.
     """
 
-    def __init__(self, pool: Pool, placement: Placement, base_dir: str, offer: Offer) -> None:
+    def __init__(self, pool: Pool, placement: Placement, base_dir: str, offer: Offer, slo_s: float = 0.0) -> None:
         write_to_serves_log()
 
         self._pool = pool
@@ -61,6 +65,7 @@ class MemberReplica(Addressable):
         self._base_dir = base_dir
         self._device = replica_device(placement, offer)
         self._self_check_alerts: dict[str, str] = {}
+        self._watchdog = Watchdog(max(slo_s, placement.full_s))
         if alert := device_alert(placement, self._device):
             log.warning("%s", alert)
             self._self_check_alerts[DEVICE] = alert
@@ -71,6 +76,7 @@ class MemberReplica(Addressable):
 
         replica_id = serve.get_replica_context().replica_id.unique_id
         self._server = ReplicaServer(replica_id, ray.util.get_node_ip_address(), self._load)
+        self._watchdog.on_loaded()
 
     def _load(self) -> PredictBatch:
         """Load the models, and return the function that answers a batch. This runs in the server's model thread."""
@@ -81,6 +87,7 @@ class MemberReplica(Addressable):
             self._device or CPU,
             probe=blank_batch(pool, 1),
             simulated_s=None if simulated_device() is None else placement.batch_s,
+            watchdog=self._watchdog,
         )
 
         # Separate preprocessing pays if several models can share it, or if it can overlap with a GPU's work.
@@ -123,6 +130,12 @@ class MemberReplica(Addressable):
         """Return the alerts of this replica's self-checks, by model or `DEVICE`."""
         return self._self_check_alerts
 
+    async def finish_calls(self) -> None:
+        """Wait for the calls that are running now. If one hangs, this ends with the replica."""
+        for number in self._watchdog.running.copy():
+            while number in self._watchdog.running:
+                await asyncio.sleep(CALL_POLL_S)
+
     async def gpu_reservation(self) -> GpuReservation:
         """Return this replica's GPU and its share of it."""
         return self._reservation
@@ -130,12 +143,15 @@ class MemberReplica(Addressable):
     # --- Called by Ray Serve ------------------------------------------------------------------------------------------
 
     async def check_health(self) -> None:
-        """Raise if the device is lost, so that Serve replaces this replica."""
+        """Raise if the device is lost or a call hangs, so that Serve replaces this replica."""
         self._server.check_health()
+        if hang := self._watchdog.hang():
+            raise RuntimeError(hang)
 
     async def __del__(self) -> None:
         """Finish the batches in flight, and close the connections."""
-        await self._server.close()
+        if not self._watchdog.hang():
+            await self._server.close()
 
 
 class HostedReplica:

@@ -3,7 +3,7 @@
 1. Each distinct step runs once per item, for all models. Beside a GPU, this begins as soon as a batch arrives,
    while the previous batch is still running. Images are spread over a pool of threads, and texts take one.
 2. The models run one after another, so that a CPU replica keeps to its vCPUs.
-3. A model that raises or hangs loses its own vote, and no other.
+3. A model that raises or hangs loses its own vote, and no other. If it stays hung, the replica is replaced.
 """
 
 from __future__ import annotations
@@ -24,6 +24,7 @@ from coe.members.base import Batch, BatchReply, Checked
 from coe.members.preprocessing import PreprocessingPool, Step, apply_chains, apply_chains_to_batch, takes_batches
 from coe.router.queries import DeviceLost, MemberReply
 from coe.serving.batch_executor import BatchExecutor
+from coe.serving.watchdog import Watchdog
 from coe.types import Placement, Pool
 
 log = logging.getLogger("coe.member")
@@ -62,13 +63,14 @@ class ModelWorker:
         self._latest_call: Future[Any] = self._thread.submit(load)
         self.model: LoadedModel = self._latest_call.result()
 
-    def predict(self, inputs: Batch) -> BatchReply:
+    def predict(self, inputs: Batch, watchdog: Watchdog) -> BatchReply:
         """Return the model's reply, or raise its error or `TimeoutError`."""
         if self._latest_call.done():
             call = self._thread.submit(self.model.predict, inputs)
             self._latest_call = call
             if wait([call], self._timeout_s).done:
                 return call.result()
+            watchdog.follow(call)
         raise TimeoutError(f"a call has been running for more than {self._timeout_s:g} s")
 
 
@@ -81,9 +83,18 @@ class Pipeline:
         timed: Measures the busy time. It covers the wait for a batch's preprocessing, but not the part that overlaps
             with an earlier batch.
         threads: The number of threads that preprocess ahead; 0 preprocesses each batch when its turn comes.
+        watchdog: Times the batches, and the calls that they abandon.
     """
 
-    def __init__(self, workers: Sequence[ModelWorker], classes: int, timed: Timed, threads: int = 0) -> None:
+    def __init__(
+        self,
+        workers: Sequence[ModelWorker],
+        classes: int,
+        timed: Timed,
+        threads: int = 0,
+        watchdog: Watchdog | None = None,
+    ) -> None:
+        self._watchdog = watchdog or Watchdog()
         self._workers = workers
         self._classes = classes
         self._timed = timed
@@ -93,7 +104,8 @@ class Pipeline:
 
     def submit(self, batch: Batch) -> Future[MemberReply]:
         """Queue a batch. The future has an error only if all models fail, or if the GPU is lost."""
-        return self._batches.submit(self._timed, partial(self._run, batch, self._preprocess(batch)), len(batch))
+        work = partial(self._run, batch, self._preprocess(batch))
+        return self._batches.submit(self._watchdog.run, partial(self._timed, work, len(batch)), batch)
 
     def _run(self, batch: Batch, preprocessed: Iterable[Sequence[Any]]) -> MemberReply:
         start_s = time.perf_counter()
@@ -109,7 +121,9 @@ class Pipeline:
         for number, worker in enumerate(self._workers):
             model_start_s = time.perf_counter()
             try:
-                truncated |= _write_votes(worker, batch, inputs_by_model[number], probs[number], answers[number])
+                truncated |= _write_votes(
+                    worker, batch, inputs_by_model[number], probs[number], answers[number], self._watchdog
+                )
             except BaseException as error:  # including a call of sys.exit()
                 errors[worker.name] = f"{type(error).__name__}: {error}"[:_MAX_ERROR_CHARS]
                 if isinstance(error, DeviceLost) or len(errors) == len(self._workers):
@@ -145,7 +159,7 @@ def build_pipeline(
     ]
 
     threads = executor.device.threads if executor.device.gpu else 0
-    return Pipeline(workers, len(pool.classes), executor.timed, threads)
+    return Pipeline(workers, len(pool.classes), executor.timed, threads, executor.watchdog)
 
 
 def _load_model(load: Callable[[str], Checked], name: str, executor: BatchExecutor) -> LoadedModel:
@@ -169,7 +183,7 @@ def _preprocessor(chains: Sequence[Sequence[Step]], threads: int) -> Callable[[B
 
 
 def _write_votes(
-    worker: ModelWorker, batch: Batch, inputs: Sequence[Any], probs: np.ndarray, answers: np.ndarray
+    worker: ModelWorker, batch: Batch, inputs: Sequence[Any], probs: np.ndarray, answers: np.ndarray, watchdog: Watchdog
 ) -> set[int]:
     """Run one model on the items whose preprocessing succeeded, and write its outputs to `probs` and `answers`.
 
@@ -185,7 +199,7 @@ def _write_votes(
     if usable:
         if worker.model.steps:
             batch = np.fromiter((inputs[row] for row in usable), dtype=object)
-        reply = worker.predict(batch)
+        reply = worker.predict(batch, watchdog)
         probs[usable] = reply.probs
         answers[usable] = reply.probs.argmax(axis=1) if reply.answers is None else reply.answers
         truncated = {usable[row] for row in reply.truncated}

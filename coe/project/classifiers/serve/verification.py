@@ -4,7 +4,7 @@ from __future__ import annotations
 
 from collections.abc import Mapping
 
-from coe.deploy.smoke_check import faults, self_check_alerts, with_served_model
+from coe.deploy.smoke_check import faults, self_check_alerts, wait_for_hung_replicas, with_served_model
 from coe.errors import Command, InvalidInput, Unavailable
 from coe.members.checks.self_check import Samples, sample_file
 from coe.members.checks.synthetic_rows import synthetic_rows
@@ -20,6 +20,7 @@ def verify_service(source: Deployable, target: Target, samples: Samples, applica
     plan = target.plan
     withheld_reason = "" if target.is_local else source.data.withheld_reason
 
+    wait_for_hung_replicas(application, plan, notify)
     if source.results is not None and not withheld_reason:
         _run_smoke_test(source.results, plan, application)
         _compare_with_log(source.results, plan, application, notify)
