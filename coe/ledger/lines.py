@@ -20,8 +20,8 @@ import orjson
 
 from coe.types.records import Answer, Audit, Auditing, BatchRun, NodeSpan, Record
 
-VERSION = 3
-READABLE = (1, 2, 3)
+VERSION = 4
+READABLE = (1, 2, 3, 4)
 LETTERS: dict[str, type[Record]] = {"N": NodeSpan, "B": BatchRun, "A": Answer, "S": Auditing, "U": Audit}
 _LETTER_OF = {kind: letter for letter, kind in LETTERS.items()}
 _PREFIX_OF = {kind: (letter,) for letter, kind in LETTERS.items()}
@@ -114,9 +114,9 @@ def all_encoded(records: Sequence[Record]) -> str:
 
 
 def _values(record: Record) -> tuple[object, ...]:
-    """Return the letter and the fields of a record. An answer has its last field only while a voter is down."""
+    """Return the letter and the fields of a record. An answer has its last two fields only after a fault."""
     values = _PREFIX_OF[type(record)] + record
-    return values[:-1] if type(record) is Answer and not record.without else values
+    return values[:-2] if type(record) is Answer and not (record.without or record.cause) else values
 
 
 def remark_line(remark: Remark) -> str:

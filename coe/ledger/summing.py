@@ -113,6 +113,8 @@ class Tally:
                 add_counts(hour.faultless, {int(tier): weight * count})
         if any(answers.without):
             add_counts(hour.without, {voters: weight * n for voters, n in Counter(answers.without).items() if voters})
+        if any(answers.cause):
+            add_counts(hour.causes, {cause: weight * n for cause, n in Counter(answers.cause).items() if cause})
         add_counts(hour.latency, bucket_counts(took_s, weight))
 
     def _add_calls(self, like: BatchRun, calls: Any, one_in: int, weight: int) -> None:

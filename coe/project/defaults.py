@@ -88,6 +88,7 @@ TABLES: dict[int, tuple[Default, ...]] = {
         Default("models.*.extract", "label", "Reads more forms of replies.", _is_hosted_without_reply_rule),
         Default("service.scaling.max_replicas", None, "Limits replicas to the plan, or to `max_cost`.", _autoscales),
         Default("service.scaling.rent_beyond_plan", True, "Allows standbys for sold-out instance types.", _autoscales),
+        Default("service.slow_calls", "wait", "Prefers a late certified answer to a degraded one."),
         Default("service.strict_uploads", True, "Uploads only planned models, and none with withheld data."),
         Default("service.shared_pin", True, "Keeps a rollback in every clone."),
         Default("service.ledger.history_days", 90, "Deletes exported live queries after 90 days."),

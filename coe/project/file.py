@@ -224,6 +224,10 @@ class ServiceSettings(FrozenModel):
     """If a model that a query needs is down or late: `answer` with the other models' flagged answer, which the
     certificate does not cover, or `reject` with 503.
     """
+    slow_calls: Literal["abandon", "wait"] = "abandon"
+    """If a call to the last tier takes longer than the SLO: `abandon` it, so that `degraded` applies, or `wait` until
+    the request's timeout. Without one, the wait is five times the SLO, and at least 5 s.
+    """
     readiness: Literal["first_tier", "all_tiers"] = "first_tier"
     """The tiers that must be able to answer for `/readyz` to return 200. `all_tiers` lets a load balancer switch to
     another cluster when a later tier goes down.

@@ -151,6 +151,7 @@ def _assemble(
         failed=usage.totals.failed,
         degraded=usage.totals.degraded,
         without=dict(usage.totals.without) or None,
+        causes=dict(usage.totals.causes) or None,
         other=usage.other_answers,
         unaccounted=unaccounted,
         rate_per_s=usage.served_per_s,

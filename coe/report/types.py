@@ -64,7 +64,7 @@ class PromiseResult(FrozenModel):
 class ServedQueries(ExtendedModel):
     """Numbers of queries by outcome."""
 
-    added: ClassVar[tuple[str, ...]] = ("starting", "startup_s", "without")
+    added: ClassVar[tuple[str, ...]] = ("starting", "startup_s", "without", "causes")
     requests: Count
     answered: Count
     failed: Count
@@ -83,6 +83,8 @@ class ServedQueries(ExtendedModel):
     """The answers of each reduced cascade, by the voters that were down; None if there were none."""
     startup_s: NotNegative = 0.0
     """The part of the window in which they were loading. It is billed."""
+    causes: dict[str, Count] | None = None
+    """The rejected, failed and degraded queries by recorded cause. With the prefix `late:`, the late answers."""
 
 
 class AccuracyRow(FrozenModel):

@@ -1,134 +1,199 @@
-"""Admission control: the limit on the queries that one tier holds, queued or in flight.
+"""The rule of admission: a tier sheds load only when a queue stands.
 
-The *ordinary limit* is the work that the tier can finish within the latency SLO at its estimated throughput. It is
-generous, so that the planned load and its bursts are never rejected.
+A tier holds as many queries as it can answer within the SLO. The excess is *deferred*, and served whenever the tier is
+less than half full, newest first, since those can still be in time. A burst or a pause thus loses nothing, and does not
+make the queries after it late.
 
-A queue that stays at that limit would make every answer late. After the first rejection, a tier therefore also has an
-*adaptive limit*, which works like a congestion window: late answers shrink it, and timely ones let it grow. It needs no
-estimate of the models' speed, and ends once it has grown past the ordinary limit.
+As in CoDel, a queue that drains is harmless. It *stands* if the deferred queries have not become fewer in two
+intervals in a row, or the oldest has waited for five. The tier then rejects them, and all further excess, until three
+intervals pass without any. An interval is the SLO, but at least a second.
 
-Bulk requests count toward neither limit. One is admitted, whatever its size, unless other bulk requests would delay it
-by more than the SLO.
+The limit starts from the tier's throughput. While there is an excess, it follows the latency, as in Envoy's adaptive
+concurrency: late answers shrink it, and timely ones let it grow.
 
-This module is pure: the current time is an argument.
+The rule consists of functions of a flat state, so that the simulator's engine compiles the router's own code.
 """
 
 from __future__ import annotations
 
 import math
+from dataclasses import dataclass
 
-from coe.router.capacity import ThroughputEstimate, TierCapacity
+MIN_INTERVAL_S = 1.0
+STANDING_INTERVALS = 2
+"""A single burst makes the queue grow in one interval, so only the second shows an overload."""
+MAX_WAIT_INTERVALS = 5
+REQUEST_INTERVALS = 10
+QUIET_INTERVALS = 3
+"""An episode ends after so many intervals without an excess. A mild overload often has one or two."""
+MAX_SHEDDING_INTERVALS = 200
+"""A queue must then stand again, in case the small batches of a low limit are all that keeps up the overload."""
 
-ALWAYS_ADMITTED_BATCHES = 2
-"""Full batches that the ordinary limit always allows. Without this floor, a slow tier could reject every query."""
 MIN_BATCH_FILL = 0.25
-"""The adaptive limit allows at least this share of a batch per replica, since smaller batches waste throughput."""
+"""While a tier sheds load, the limit allows at least this share of a batch per replica. Otherwise it is a whole one."""
 TARGET_SHARE = 0.8
-"""The share of a tier's time above which an answer shrinks the adaptive limit."""
+"""The share of a tier's time above which an answer shrinks the limit."""
 FAST_STEP = 0.5
-"""The change of the adaptive limit for each query that missed the target, or took less than half of it."""
+"""The change of the limit for each query that missed the target, or took less than half of it."""
 SLOW_STEP = 0.005
 """Its growth for any other query. In equilibrium, one query in 100 misses the target."""
-MAX_OVERLOAD_SLOS = 1000
-"""The adaptive limit expires after this multiple of the SLO, in case the tier's ordinary latency exceeds the target."""
+
+SMOOTHING = 0.1
+"""The weight of the latest batch in the moving average of the throughput."""
+SLOWDOWN_THRESHOLD = 0.8
+"""The observed throughput replaces the planned one if it falls below this fraction of it."""
 
 
+@dataclass(slots=True)
 class Admission:
-    """Decides whether a tier has room for more queries.
+    """The state of the rule for one tier of one router."""
 
-    Args:
-        capacity: The tier's replicas.
-        throughput: Its observed throughput.
-        slo_s: The time within which a query that reaches the tier should be answered.
-        backlog_s: The work that the tier holds in ordinary operation, if a simulation sized the plan.
+    batch_size: int
+    replicas: int
+    """The batches in flight that keep the tier's replicas busy."""
+    planned_per_s: float
+    slo_s: float
+    backlog_s: float = 0.0
+    """The work that the tier holds in ordinary operation, if a simulation sized the plan. It may exceed the SLO."""
+    later_batches_s: float = 0.0
+    """The planned time of one full batch in each later tier that the SLO covers."""
 
-    Attributes:
-        later_tiers_s: The part of the SLO that is reserved for the later tiers.
-        always_admitted: The queries that the tier can hold without a call to `excess`. Zero during an overload.
-    """
+    observed_per_s: float = math.inf
+    saturated_at_s: float = math.nan
+    """The end of the previous batch, if the tier was saturated then."""
 
-    def __init__(
-        self, capacity: TierCapacity, throughput: ThroughputEstimate, slo_s: float, backlog_s: float | None
-    ) -> None:
-        self._capacity = capacity
-        self._throughput = throughput
-        self._slo_s = slo_s
-        self._backlog_s = backlog_s
+    is_adapting: bool = False
+    limit_per_replica: float = 0.0
+    last_excess_s: float = -math.inf
 
-        self.later_tiers_s = 0.0
-        self.always_admitted = ALWAYS_ADMITTED_BATCHES * capacity.batch_size
-        self._limit_per_replica = math.inf
-        self._expires_s = math.inf
+    is_shedding: bool = False
+    next_review_s: float = math.inf
+    deferred_at_review: int = 0
+    standing_intervals: int = 0
+    has_answered: bool = False
+    """Whether a batch has ended in this interval. Until then, a queue shows a pause and not an overload."""
 
-    @property
-    def is_overloaded(self) -> bool:
-        """Whether the adaptive limit is in effect."""
-        return self._limit_per_replica < math.inf
 
-    @property
-    def reserved_s(self) -> float:
-        """The time that earlier tiers leave for this one: that of a query's own batch and the one before it.
+def interval_s(slo_s: float) -> float:
+    """Return the length of an interval."""
+    return max(MIN_INTERVAL_S, slo_s)
 
-        It is the planned time, so that a slow tier does not make earlier ones reject queries that never reach it.
-        """
-        return 2 * self._capacity.full_batch_s
 
-    def excess(self, queries: int) -> float:
-        """Return by how much this many queries exceed the limit. The result is at most zero if they fit."""
-        adaptive_limit = self._limit_per_replica * self._capacity.saturating_batches
-        return queries - min(self._ordinary_limit(), adaptive_limit)
+def max_wait_s(slo_s: float) -> float:
+    """Return the longest wait for room in a tier, or for a slow model."""
+    return MAX_WAIT_INTERVALS * interval_s(slo_s)
 
-    def bulk_excess(self, work_ahead: float) -> float:
-        """Return by how much the work ahead of a bulk request exceeds its limit. It fits if that is at most zero."""
-        throughput_per_s = self._throughput.per_s(self._capacity.planned_per_s)
-        return work_ahead - max(self._ordinary_limit(), throughput_per_s * self._slo_s)
 
-    def on_rejection(self, now_s: float) -> None:
-        """Start the adaptive limit, unless it is in effect."""
-        if not self.is_overloaded:
-            self._limit_per_replica = self._ordinary_limit() / self._capacity.saturating_batches
-            self._expires_s = now_s + MAX_OVERLOAD_SLOS * self._slo_s
-            self.always_admitted = 0
+def max_request_s(slo_s: float) -> float:
+    """Return the time after which Ray Serve's proxy ends a request."""
+    return REQUEST_INTERVALS * interval_s(slo_s)
 
-    def on_batch_end(self, now_s: float, items: int, latency_s: float) -> None:
-        """Adjust the adaptive limit to a batch whose first query reached the router `latency_s` ago."""
-        if not self.is_overloaded:
-            return
 
-        replicas = self._capacity.saturating_batches
-        floor = max(1.0, MIN_BATCH_FILL * self._capacity.batch_size)
-        self._limit_per_replica = max(floor, self._limit_per_replica + self._step(latency_s) * items / replicas)
+# --- The limit --------------------------------------------------------------------------------------------------------
 
-        # The factor keeps noise in the throughput estimate from ending an overload.
-        has_recovered = self._limit_per_replica * replicas > 2 * self._ordinary_limit()
-        if has_recovered or now_s > self._expires_s:
-            self._limit_per_replica = math.inf
-            self.always_admitted = ALWAYS_ADMITTED_BATCHES * self._capacity.batch_size
 
-    def _step(self, latency_s: float) -> float:
-        """Return the change of the adaptive limit for one query."""
-        # Full batches in the later tiers may exceed the whole SLO, if a simulation showed that they do not occur.
-        own_s = max(self._slo_s - self.later_tiers_s, self._slo_s / 2)
-        target_s = TARGET_SHARE * own_s
+def throughput_per_s(state: Admission) -> float:
+    """Return the throughput to assume: the planned one, unless the tier is clearly slower."""
+    is_slower = state.observed_per_s < SLOWDOWN_THRESHOLD * state.planned_per_s
+    return state.observed_per_s if is_slower else state.planned_per_s
 
-        if latency_s > target_s:
-            return -FAST_STEP
-        return FAST_STEP if latency_s < target_s / 2 else SLOW_STEP
 
-    def _ordinary_limit(self) -> float:
-        """Return the queries that leave the tier in time for a new query's own batch and for the later tiers.
+def observe_throughput(state: Admission, now_s: float, work: float, is_saturated: bool) -> None:
+    """Count a batch that has ended. Only a saturated tier shows its throughput, so the estimate otherwise rises."""
+    if not is_saturated:
+        state.observed_per_s *= 1 + SMOOTHING
+        state.saturated_at_s = math.nan
+        return
 
-        A plan that a simulation sized has no time for so many full batches. Its tiers admit the backlog that they had
-        in the simulation, and at least the work of one SLO.
-        """
-        capacity = self._capacity
-        throughput_per_s = self._throughput.per_s(capacity.planned_per_s)
+    if not math.isnan(state.saturated_at_s):
+        # Average the time per item. Two replicas that finish together would dominate an average of rates.
+        item_s = (1 - SMOOTHING) / state.observed_per_s + SMOOTHING * (now_s - state.saturated_at_s) / work
+        state.observed_per_s = 1 / item_s if item_s else math.inf
+    state.saturated_at_s = now_s
 
-        if self._backlog_s is None:
-            slowdown = capacity.planned_per_s / throughput_per_s if math.isfinite(capacity.planned_per_s) else 1.0
-            max_wait_s = self._slo_s - self.later_tiers_s - slowdown * capacity.full_batch_s
-        else:
-            max_wait_s = max(self._slo_s, self._backlog_s)
 
-        min_batches = max(ALWAYS_ADMITTED_BATCHES, capacity.saturating_batches)
-        return max(min_batches * capacity.batch_size, throughput_per_s * max_wait_s)
+def own_time_s(state: Admission) -> float:
+    """Return the tier's part of the SLO. Each later tier needs two batches, unless a simulation showed otherwise."""
+    min_share = 0.5 if state.backlog_s else 0.25
+    return max(state.slo_s - 2 * state.later_batches_s, min_share * state.slo_s)
+
+
+def work_within(state: Admission, time_s: float) -> float:
+    """Return the queries that the tier answers in some time, and at least enough to keep its replicas busy."""
+    return max(max(2, state.replicas) * state.batch_size, throughput_per_s(state) * max(time_s, state.backlog_s))
+
+
+def initial_limit(state: Admission) -> float:
+    """Return the queries that leave time for a new one's own batch. A plan that a simulation sized has no such time."""
+    batch_s = state.replicas * state.batch_size / throughput_per_s(state)
+    return work_within(state, state.slo_s if state.backlog_s else own_time_s(state) - batch_s)
+
+
+def limit(state: Admission) -> float:
+    """Return the queries that the tier may hold, queued or in flight."""
+    return state.limit_per_replica * state.replicas if state.is_adapting else initial_limit(state)
+
+
+def has_room(state: Admission, held: int, gives_way: bool) -> bool:
+    """Return whether one more query fits. One that gives way, such as a deferred one, may fill half of the tier."""
+    if not gives_way:
+        return held + 1 <= limit(state)
+    return 2 * held < limit(state) or (not state.is_shedding and held < state.replicas * state.batch_size)
+
+
+def set_limit(state: Admission, queries: float) -> None:
+    """Change the limit. Until the queue stands, the replicas get full batches, so that they drain it if they can."""
+    min_fill = MIN_BATCH_FILL if state.is_shedding else 1.0
+    state.limit_per_replica = max(1.0, min_fill * state.batch_size, queries / state.replicas)
+
+
+def adapt_limit(state: Admission, items: int, latency_s: float, present: int) -> None:
+    """Adjust the limit to a batch's latency, which excludes deferrals. `present` counts held and deferred queries."""
+    if not state.is_adapting:
+        return
+
+    state.has_answered = True
+    target_s = TARGET_SHARE * own_time_s(state)
+    if latency_s > target_s:
+        set_limit(state, limit(state) - FAST_STEP * items)
+    elif limit(state) < max(initial_limit(state), 2 * present):
+        step = FAST_STEP if latency_s < target_s / 2 else SLOW_STEP
+        set_limit(state, limit(state) + step * items)
+
+
+# --- Standing queues --------------------------------------------------------------------------------------------------
+
+
+def note_excess(state: Admission, now_s: float, deferred: int) -> None:
+    """Record that a query did not fit, while `deferred` others were waiting for room."""
+    state.last_excess_s = now_s
+    if not state.is_adapting:
+        state.is_adapting = True
+        set_limit(state, TARGET_SHARE * throughput_per_s(state) * own_time_s(state))
+
+    if not deferred and not state.is_shedding:
+        state.standing_intervals = 0
+        begin_interval(state, now_s, deferred)
+
+
+def begin_interval(state: Admission, now_s: float, deferred: int) -> None:
+    """Note the number of deferred queries, to compare it at the interval's end."""
+    state.next_review_s = now_s + interval_s(state.slo_s)
+    state.deferred_at_review = deferred
+    state.has_answered = False
+
+
+def review(state: Admission, now_s: float, deferred: int, oldest_arrival_s: float) -> None:
+    """Begin or end shedding. Call this before each arrival and after each batch, while the limit adapts."""
+    if not deferred:
+        state.is_adapting = now_s - state.last_excess_s < QUIET_INTERVALS * interval_s(state.slo_s)
+        state.is_shedding = state.is_shedding and state.is_adapting and now_s < state.next_review_s
+        return
+
+    if now_s >= state.next_review_s and state.has_answered:
+        state.standing_intervals = state.standing_intervals + 1 if deferred >= state.deferred_at_review else 0
+        begin_interval(state, now_s, deferred)
+
+    if state.standing_intervals >= STANDING_INTERVALS or now_s - oldest_arrival_s > max_wait_s(state.slo_s):
+        state.is_shedding = True
+        state.next_review_s = now_s + MAX_SHEDDING_INTERVALS * interval_s(state.slo_s)

@@ -1,5 +1,9 @@
 """The calls to a tier's members: concurrency limits, timeouts, retries, hedging and billing.
 
+A call that exceeds the SLO is *overdue*, and its placement is avoided. A voter's call then times out, because a later
+tier can answer instead. Nothing replaces the last tier, so with `waits_for_slow_calls`, its call is hedged and goes on
+until the client's deadline, or else for `max_wait_s`. Either way, a reply is used if its queries still wait.
+
 The steps are callbacks, because a chain of coroutines per call took a sixth of the router's CPU time.
 """
 
@@ -13,11 +17,14 @@ from functools import partial
 import numpy as np
 
 from coe.errors import Unavailable
+from coe.router.admission import max_wait_s
 from coe.router.capacity import TierCapacity
 from coe.router.circuit_breaker import PlacementPicker, earliest_retry_s
 from coe.router.context import RouterContext
+from coe.router.diagnosis import Diagnosis
 from coe.router.outages import OutageDetector
 from coe.router.pending_batch import PendingBatch
+from coe.router.quarantine import Quarantine
 from coe.router.queries import (
     Batch,
     DeviceLost,
@@ -25,17 +32,22 @@ from coe.router.queries import (
     LateReply,
     MemberReply,
     ModelFailed,
+    NoReplica,
     Query,
     Votes,
     Withdrawn,
     work_of,
 )
 from coe.router.shared_calls import split_call
+from coe.router.timeouts import Timeout
 from coe.types import IntArray, Placement
+from coe.types.causes import MODEL_FAILED, MODEL_HUNG, MODEL_MISSING, Cause
 from coe.types.records import BatchRun
 
 SLOW_CALL_MARGIN = 0.1
 """The fraction of the latency SLO by which a call may exceed its planned time before its placement counts as slow."""
+SLOW_FACTOR = 1.5
+"""The multiple of its planned time from which a batch is evidence of a slow model."""
 LARGE_CALL_SLOS = 4
 """The multiple of the SLO for which a call with large items may explain the timeouts of other calls."""
 
@@ -52,7 +64,7 @@ class _Attempt:
     requested_s: float
     """When the votes were requested, before any wait for a slot."""
     due_s: float
-    """A reply after this time is billed but not used."""
+    """The time after which none of its queries waits for votes."""
     may_retry: bool
     release_slot: Callable[[], None]
     """Releases the slot of the first call."""
@@ -74,10 +86,12 @@ class _Call:
     start_s: float
     release_hedge_slot: Callable[[], None] | None
     """Set only for a hedged call, which takes an extra slot."""
-    timeout_timer: asyncio.TimerHandle | None = None
+    may_outlast_slo: bool
+    timeout_timer: Timeout | None = None
     withdrawal_timer: asyncio.TimerHandle | None = None
     """Set only if the queries are due before the timeout."""
     task: asyncio.Future[MemberReply] | None = None
+    is_overdue: bool = False
     has_timed_out: bool = False
 
 
@@ -92,6 +106,9 @@ class TierCaller:
         context: The router's settings.
         outages: Receives the outcome of each call.
         on_audit_call: Receives the ledger record of each call that was made for audits.
+        diagnosis: Receives the evidence for the causes of lost answers.
+        is_patient: Whether calls may outlast the SLO.
+        on_long_call: Called once per SLO while one does.
     """
 
     def __init__(
@@ -103,7 +120,15 @@ class TierCaller:
         context: RouterContext,
         outages: OutageDetector,
         on_audit_call: Callable[[BatchRun], None],
+        diagnosis: Diagnosis,
+        *,
+        is_patient: bool,
+        on_long_call: Callable[[], None],
     ) -> None:
+        self._members = members
+        self._diagnosis = diagnosis
+        self._is_patient = is_patient
+        self._on_long_call = on_long_call
         self._tier = tier
         self._placements = placements
         self._capacity = capacity
@@ -126,6 +151,10 @@ class TierCaller:
         """Deployments whose latest call took much longer than planned."""
         self._large_calls: set[_Call] = set()
         """The calls with large items that have not ended, even if they have timed out."""
+        self._quarantines = {member: Quarantine() for member in placements}
+
+        for lead, lead_placements in placements.items():
+            diagnosis.models.update(dict.fromkeys(lead_placements[0].members, diagnosis.models[lead]))
 
     def rebalance(self) -> None:
         """Divide each member's calls among its ready replicas."""
@@ -164,6 +193,9 @@ class TierCaller:
     def _dispatch(self, member: str, batch: PendingBatch, rows: IntArray, *, may_retry: bool) -> None:
         """Pick a placement for an attempt, and start it as soon as that has a free slot."""
         requested_s = self._context.clock()
+        if self._quarantines[member].suspects:
+            rows = self._bar_quarantined(member, batch, rows)
+
         index = self._pickers[member].pick(requested_s) if len(rows) else None
         if index is None:
             if len(rows):
@@ -181,6 +213,14 @@ class TierCaller:
         else:
             waiting = self._wait_for_slot(member, index, batch, rows, requested_s, may_retry=may_retry)
             self._context.tasks.start(batch.await_guarded(waiting))
+
+    def _bar_quarantined(self, member: str, batch: PendingBatch, rows: IntArray) -> IntArray:
+        """Fail the votes on the items that have hung a member, and return the other rows."""
+        now_s = self._context.clock()
+        is_barred = np.array([self._quarantines[member].bars(batch.queries[row].item, now_s) for row in rows], bool)
+        for column in self._columns[member]:
+            batch.mark_missing(rows[is_barred], column, Cause(MODEL_HUNG, member))
+        return rows.compress(~is_barred)
 
     def _spillover_index(self, member: str, index: int) -> int:
         """Return the placement to use instead of one that is both slow and full, or else `index` itself.
@@ -234,7 +274,7 @@ class TierCaller:
             items = items[rows]
             queries = [batch.queries[row] for row in rows]
 
-        due_s = min(batch.latest_due_s(rows), start_s + self._slo_s)
+        due_s = batch.latest_due_s(rows)
         release_slot = self._slots[placement.deployment].release
         attempt = _Attempt(member, batch, rows, items, queries, requested_s, due_s, may_retry, release_slot)
 
@@ -250,13 +290,17 @@ class TierCaller:
     def _start_call(
         self, attempt: _Attempt, index: int, start_s: float, release_hedge_slot: Callable[[], None] | None = None
     ) -> None:
-        """Send the attempt's items to a placement, with the latency SLO as the timeout."""
+        """Send the attempt's items to a placement, and start the timers of the call."""
         context = self._context
         batch = attempt.batch
         placement = self._placements[attempt.member][index]
 
-        call = _Call(attempt, index, placement, start_s, release_hedge_slot)
-        call.timeout_timer = batch.loop.call_later(self._slo_s, batch.run_guarded, partial(self._on_timeout, call))
+        # A trial of a placement that is down must not hold a slot for long, and no client waits for an audit.
+        is_down = self._pickers[attempt.member].breakers[index].is_unresponsive
+        call = _Call(
+            attempt, index, placement, start_s, release_hedge_slot, self._is_patient and not (is_down or batch.is_audit)
+        )
+        self._set_timer(call, self._slo_s, self._on_overdue)
         attempt.calls_pending += 1
         if context.costs is not None:
             context.costs.on_call_start(placement, attempt.queries)
@@ -268,6 +312,10 @@ class TierCaller:
             self._large_calls.add(call)
         if attempt.due_s < start_s + self._slo_s:
             call.withdrawal_timer = batch.loop.call_later(attempt.due_s - start_s, context.withdraw, task)
+
+    def _set_timer(self, call: _Call, after_s: float, step: Callable[[_Call], None]) -> None:
+        batch = call.attempt.batch
+        call.timeout_timer = Timeout(batch.loop, after_s, partial(batch.run_guarded, partial(step, call)))
 
     # --- Hedging ------------------------------------------------------------------------------------------------------
 
@@ -292,6 +340,60 @@ class TierCaller:
 
     # --- Ending a call ------------------------------------------------------------------------------------------------
 
+    def _on_overdue(self, call: _Call) -> None:
+        """Handle a call that has exceeded the SLO."""
+        now_s = self._context.clock()
+        member = call.attempt.member
+        call.is_overdue = True
+
+        is_explained = self._is_busy_with_large_call(call.placement)
+        if not is_explained:
+            self._diagnosis.models[member].on_overdue(now_s, call.start_s)
+        if not call.may_outlast_slo:
+            self._on_timeout(call)
+            return
+
+        if not is_explained:
+            self._pickers[member].breakers[call.placement_index].on_failure(now_s, is_late=True)
+        self._keep_waiting(call)
+
+    def _keep_waiting(self, call: _Call) -> None:
+        """Look for another replica for an overdue call, once per SLO, until its time is up."""
+        self._on_long_call()
+
+        attempt = call.attempt
+        now_s = self._context.clock()
+        is_needed = not attempt.has_ended and len(attempt.batch.undecided_among(attempt.rows)) > 0
+
+        if not is_needed and call.task is not None:
+            self._context.withdraw(call.task)
+        elif attempt.may_retry and attempt.calls_pending == 1 and not self._diagnosis.models[attempt.member].is_slow:
+            self._fail_over(call)
+
+        # One client's short deadline must not make the placement count as down.
+        remaining_s = max(attempt.due_s, attempt.requested_s + max_wait_s(self._slo_s)) - now_s
+        if remaining_s > self._slo_s:
+            self._set_timer(call, self._slo_s, self._keep_waiting)
+        else:
+            self._set_timer(call, max(0.0, remaining_s), self._on_timeout)
+
+    def _fail_over(self, call: _Call) -> None:
+        """Duplicate an overdue call on another healthy placement, or else on another replica that has replied since."""
+        attempt = call.attempt
+        picker = self._pickers[attempt.member]
+        indices = sorted(picker.healthy, key=lambda index: index == call.placement_index)
+
+        for index in indices:
+            placement = self._placements[attempt.member][index]
+            slots = self._slots[placement.deployment]
+            is_elsewhere = index != call.placement_index or self._capacity.replicas_of([placement]) > 1
+            if is_elsewhere and slots.has_room:
+                slots.take_now()
+                self._start_call(attempt, index, self._context.clock(), slots.release)
+                return
+
+        self._hedge(attempt, call.placement_index)
+
     def _on_timeout(self, call: _Call) -> None:
         """Report a call as failed and stop waiting for it. If it has started, it is billed when it ends."""
         batch = call.attempt.batch
@@ -315,8 +417,10 @@ class TierCaller:
         return bool(starts_s) and min(starts_s) > self._context.clock() - LARGE_CALL_SLOS * self._slo_s
 
     def _on_call_end(self, call: _Call, task: asyncio.Future[MemberReply]) -> None:
-        """Bill a finished call, and pass on its votes unless it has timed out."""
+        """Bill a finished call, and pass on its votes."""
         attempt = call.attempt
+        if call.is_overdue:
+            self._diagnosis.models[attempt.member].on_overdue_end(self._context.clock(), call.start_s)
         self._large_calls.discard(call)
         if call.timeout_timer is not None:
             call.timeout_timer.cancel()
@@ -331,6 +435,8 @@ class TierCaller:
                 self._abort(attempt)
             elif not call.has_timed_out:
                 self._deliver_or_retry(attempt, votes)
+            elif votes is not None:
+                self._add_votes(attempt, votes)
         except Exception as error:  # A bug in the router. `_record_outcome` handles the errors of members.
             self._abort(attempt, error)
 
@@ -373,11 +479,15 @@ class TierCaller:
         size = len(attempt.rows)
         for number, column in enumerate(columns):
             model_votes = votes if len(columns) == 1 else votes.rows(slice(number * size, (number + 1) * size))
+            if model_votes.missing is not None:
+                cause = Cause(MODEL_FAILED, self._members[column])
+                attempt.batch.mark_missing(attempt.rows[model_votes.missing], column, cause)
             attempt.batch.add_votes(attempt.rows, column, model_votes)
 
     def _mark_failed(self, member: str, batch: PendingBatch, rows: IntArray) -> None:
+        cause = self._diagnosis.of_missing_vote(member, self._context.clock())
         for column in self._columns[member]:
-            batch.mark_failed(rows, column)
+            batch.mark_failed(rows, column, cause)
 
     def _has_time_to_retry(self, attempt: _Attempt, rows: IntArray) -> bool:
         """Return whether the time left exceeds either the duration of the failed attempt or half the latency SLO."""
@@ -426,22 +536,14 @@ class TierCaller:
             valid_reply = reply
             status = "ok"
 
-            now_s = context.clock()
-            if now_s > attempt.due_s:
+            is_past_due = call.has_timed_out or context.clock() > attempt.due_s
+            if is_past_due and not attempt.batch.awaits(attempt.rows, self._columns[attempt.member][0]):
                 votes = None
                 status = "late"
             if attempt.has_reply:  # The other call of a hedged pair was faster.
                 status = "cancelled"
             attempt.has_reply = True
-
-            # Health is judged by the SLO and not by `due_s`, so that one client's short deadline trips no breaker.
-            duration_s = now_s - call.start_s
-            missed_slo = duration_s > self._slo_s
-            breaker.on_reply(now_s, is_late=missed_slo)
-            self._track_slowness(placement, duration_s, sum(work))
-            if not missed_slo:
-                context.on_call_success(placement.deployment)
-                self._outages.on_success(placement.members)
+            self._report_reply(call, reply, sum(work))
         except asyncio.CancelledError:
             status = "cancelled"
             if self._outages.is_down(attempt.member, context.clock()):  # The call was waiting for a replica.
@@ -449,16 +551,13 @@ class TierCaller:
         except Withdrawn:
             status = "skipped"
             busy_s = 0.0
+            breaker.on_reply(context.clock(), is_late=True)
         except Exception as error:  # Any error of a replica is a missing vote.
             if isinstance(error, Unavailable):  # The provider rejected the requests and billed none.
                 unpriced = None
             if isinstance(error, DeviceLost):
                 attempt.may_retry = False
-            breaker.on_failure(context.clock(), is_late=call.has_timed_out)
-            context.on_call_failure(placement.deployment, error)
-            self._report_outage(
-                attempt.member, is_conclusive=isinstance(error, ConnectionError) and self._is_alone(call)
-            )
+            self._report_error(call, error)
 
         # A dead replica cannot report its busy time, so the whole call counts. A hosted model uses no node time.
         if busy_s is None:
@@ -483,6 +582,41 @@ class TierCaller:
         if context.costs is not None:
             context.costs.on_call_end(placement, attempt.queries, work, busy_s, fee_usd, valid_reply, unpriced)
         return votes
+
+    def _report_reply(self, call: _Call, reply: MemberReply, work: float) -> None:
+        """Update a placement's health after a valid reply. A client's short deadline does not count against it."""
+        member = call.attempt.member
+        placement = call.placement
+        now_s = self._context.clock()
+        duration_s = now_s - call.start_s
+
+        self._pickers[member].breakers[call.placement_index].on_reply(now_s, is_late=call.has_timed_out)
+        self._track_slowness(placement, duration_s, work)
+        if not call.has_timed_out:
+            self._context.on_call_success(placement.deployment)
+            self._outages.on_success(placement.members)
+
+        # A hosted model has no planned busy time, so only the SLO shows that it is slow.
+        is_slow = call.is_overdue if placement.api else reply.busy_s > SLOW_FACTOR * placement.work_s(work)
+        self._diagnosis.models[member].on_reply(now_s, call.start_s, is_slow=is_slow)
+        if self._quarantines[member].suspects:
+            self._quarantines[member].on_reply((query.item for query in call.attempt.queries), now_s)
+
+    def _report_error(self, call: _Call, error: Exception) -> None:
+        """Update a placement's health after a failed call."""
+        member = call.attempt.member
+        now_s = self._context.clock()
+        is_lost = isinstance(error, ConnectionError)
+
+        self._pickers[member].breakers[call.placement_index].on_failure(now_s, is_late=call.has_timed_out)
+        self._context.on_call_failure(call.placement.deployment, error)
+        self._report_outage(member, is_conclusive=is_lost and self._is_alone(call))
+
+        is_missing = is_lost or isinstance(error, NoReplica | Unavailable)
+        self._diagnosis.models[member].on_fault(now_s, MODEL_MISSING if is_missing else MODEL_FAILED)
+        if is_lost:
+            items = (query.item for query in call.attempt.queries)
+            self._quarantines[member].on_replica_lost(items, call.start_s, now_s)
 
     def _is_alone(self, call: _Call) -> bool:
         """Return whether a call went to its member's only replica."""

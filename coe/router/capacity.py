@@ -10,10 +10,6 @@ from coe.cost.capacity import at_work, batches_in_flight, in_flight, part_of
 from coe.router.semaphore import ResizableSemaphore
 from coe.types import Placement
 
-SMOOTHING = 0.1
-"""The weight of the latest batch in the moving average of the throughput."""
-SLOWDOWN_THRESHOLD = 0.8
-"""The observed throughput replaces the planned one if it falls below this fraction of it."""
 MIN_LONE_ARRIVALS = 50
 """A batch stops waiting for more queries after this many consecutive arrivals that had no batch to join."""
 
@@ -164,45 +160,6 @@ class TierCapacity:
         if placement.full_s <= 0:
             return math.inf
         return max(1, self._replicas[deployment]) * placement.batch_size / placement.full_s
-
-
-class ThroughputEstimate:
-    """An exponential moving average of the queries per second that a saturated tier decides.
-
-    It reveals nodes that are much slower than planned before queries become late. Only a saturated tier shows its
-    throughput, so at other times the estimate rises step by step until the planned throughput applies again.
-    """
-
-    def __init__(self) -> None:
-        self._observed_per_s = math.inf
-        self._previous_end_s: float | None = None
-        """When the previous batch ended, or None if the tier was not saturated then."""
-
-    def on_batch_end(self, now_s: float, items: float, *, is_full: bool) -> None:
-        """Update the estimate.
-
-        Args:
-            now_s: The current time.
-            items: The work of the batch, in mean items.
-            is_full: Whether the tier is saturated: the batch was full, no slot is free, and queries are waiting.
-        """
-        if not is_full:
-            self._observed_per_s *= 1 + SMOOTHING
-            self._previous_end_s = None
-            return
-
-        if self._previous_end_s is not None:
-            # Average the time per item. Two replicas that finish together would dominate an average of rates.
-            latest_item_s = (now_s - self._previous_end_s) / items
-            item_s = (1 - SMOOTHING) / self._observed_per_s + SMOOTHING * latest_item_s
-            self._observed_per_s = 1 / item_s if item_s else math.inf
-        self._previous_end_s = now_s
-
-    def per_s(self, planned_per_s: float) -> float:
-        """Return the throughput to assume: the planned one, unless the tier is clearly slower."""
-        if self._observed_per_s < SLOWDOWN_THRESHOLD * planned_per_s:
-            return self._observed_per_s
-        return planned_per_s
 
 
 class ArrivalGaps:

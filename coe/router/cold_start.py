@@ -11,6 +11,7 @@ from collections.abc import Callable
 from coe.router.queries import Overloaded
 from coe.router.scaling import deployed_placements, replica_bounds
 from coe.types import Plan, Scaling
+from coe.types.causes import MODEL_MISSING, Cause
 
 MAX_RETRY_AFTER_S = 10.0
 """The router cannot know whether a node has to start first, so clients are asked to retry well before that is over."""
@@ -20,7 +21,7 @@ class ColdStart(Overloaded):
     """A query needs a model that has no running replica, and that is starting now."""
 
     def __init__(self, member: str, retry_after_s: float) -> None:
-        super().__init__(retry_after_s)
+        super().__init__(retry_after_s, Cause(MODEL_MISSING, member))
         self.args = (f"the model '{member}' was scaled to zero and is starting; try again in {retry_after_s:.0f} s",)
 
 

@@ -108,6 +108,8 @@ class RouterContext:
     """A call is duplicated on an idle replica after this multiple of its planned time. None disables hedging."""
     rejects_degraded: bool = False
     """Whether a query fails instead of getting an answer that a missing vote or tier could have changed."""
+    waits_for_slow_calls: bool = False
+    """Whether the last tier's calls may outlast the SLO. See `coe.router.calls`."""
     outages: Sequence[VoterOutage] = ()
     """The plan's responses to the loss of a voter."""
     is_starting: Callable[[], bool] = bool
@@ -140,7 +142,7 @@ class RouterContext:
     on_call_failure: Callable[[str, Exception], None] = lambda _deployment, _error: None
     """Receives the deployment and the error of each call that failed or timed out."""
     on_call_success: Callable[[str], None] = lambda _deployment: None
-    """Receives the deployment of each call that returned valid output in time."""
+    """Receives the deployment of each call that returned valid output before its timeout."""
     on_reply_from_node: Callable[[str, str], None] = lambda _deployment, _node: None
     """Receives the deployment and the node of each reply."""
     on_simulated_reply: Callable[[str], None] = lambda _deployment: None

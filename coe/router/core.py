@@ -6,7 +6,7 @@ batch, and `decide` counts the votes. Queries that the tier does not answer are 
 **Early decisions.** A query leaves a tier as soon as no outstanding vote can change its outcome. A call that has not
 started by then omits the query, and the ledger records it as skipped. A call in flight is finished and billed.
 
-**Failures.** A call that fails, returns invalid output or exceeds the latency SLO is retried once if there is time.
+**Failures.** A call that fails, returns invalid output or times out is retried once if there is time.
 Otherwise the member's vote is missing. Every call is billed when it ends. If no member of the last tier answers, the
 query falls back on the answer of an earlier tier, marked as degraded. It fails only if there is no such answer, or
 with `withholds_degraded`.
@@ -14,8 +14,10 @@ with `withholds_degraded`.
 **Outages.** While a voter is down, new queries follow the reduced cascade that was certified without it, if the plan
 has one. See `coe.router.outages`.
 
-**Overload.** A full tier rejects the queries that reach it, and no others. Those that lacked a vote get their degraded
-answer instead. See `coe.router.admission`, and `coe.router.fair_queue` for requests with much work.
+**Overload.** A tier whose queue stands rejects its excess, and no other queries. Those that lacked a vote get their
+degraded answer instead. See `coe.router.admission`, and `coe.router.fair_queue` for requests with much work.
+
+**Causes.** Every rejected, failed or degraded query is recorded with one cause. See `coe.router.diagnosis`.
 
 **Cold starts.** A query that reaches a tier whose models are scaled to zero is rejected, and has no fallback.
 
@@ -37,11 +39,11 @@ from coe.router.audits import AuditSampler
 from coe.router.circuit_breaker import earliest_retry_s
 from coe.router.cold_start import ColdStart
 from coe.router.context import RouterContext
+from coe.router.diagnosis import Diagnosis
 from coe.router.outages import OutageDetector
 from coe.router.queries import (
     Answers,
     AnswersCallback,
-    Flow,
     Item,
     LoadTestItems,
     Overloaded,
@@ -53,6 +55,7 @@ from coe.router.sample_answers import SampleAnswers
 from coe.router.shadow import ShadowMode
 from coe.router.tier import TierQueue
 from coe.types import ABSTAINED, MISSING_VOTE, Cascade, Placement
+from coe.types.causes import CLIENT_TIMEOUT, LATE, MODEL_FAILED, MODEL_HUNG, MODEL_MISSING, QUEUE_FULL, Cause
 from coe.types.records import Answer, BatchRun
 from coe.types.tables import Decision
 
@@ -87,6 +90,7 @@ class RouterCore:
 
         self._context = context
         self.outages = OutageDetector(cascade, context.outages)
+        self.diagnosis = Diagnosis(cascade, context.latency_s)
         self.tiers = [TierQueue(number, cascade, by_member, context, self) for number in range(len(cascade.tiers))]
         recall = None if sampler is None else sampler.recall
         self._shadow = None if cascade.shadow_of is None else ShadowMode(cascade, context, recall)
@@ -94,11 +98,9 @@ class RouterCore:
         self.sample_answers: SampleAnswers | None = None
         """Set if the sample of inputs keeps the reference model's answers."""
 
-        later_tiers_s = 0.0
-        for tier in reversed(self.tiers):
-            tier.admission.later_tiers_s = later_tiers_s
-            if tier.number not in context.slow_tiers:
-                later_tiers_s += tier.admission.reserved_s
+        batches_s = [0.0 if tier.number in context.slow_tiers else tier.full_batch_s for tier in self.tiers]
+        for tier in self.tiers:
+            tier.admission.later_batches_s = sum(batches_s[tier.number + 1 :])
 
     # --- Requests -----------------------------------------------------------------------------------------------------
 
@@ -113,7 +115,7 @@ class RouterCore:
             One answer per item, in order. An item without an answer has an `Unanswered` in its place.
 
         Raises:
-            Overloaded: If every item needs a tier whose queue is too long to meet the latency SLO.
+            Overloaded: If every item needs a tier that is shedding load.
             ColdStart: If an item needs a model that is scaled to zero. This is a kind of `Overloaded`.
             TooMuchWork: If the items are images that even an idle service could not decode in time.
         """
@@ -147,7 +149,7 @@ class RouterCore:
         """Add the items to the first tier's queue and return their queries, or raise `Overloaded`."""
         demand = self._context.demand
         if self._context.cold_tiers is not None and (cold_start := self._start_if_cold(0, len(items))):
-            self._record_rejections(items)
+            self._record_rejections(items, cold_start)
             raise cold_start
 
         now_s = self._context.clock()
@@ -156,43 +158,42 @@ class RouterCore:
         queries = [Query(query_id, item, now_s, now_s, create_future(), deadline_s) for query_id, item in items.items()]
 
         self._measure(queries)
-        may_be_rejected_later = self._admit_request(queries)
+        skipping = self._texts_for_last_tier(queries)
+        entering = [query for query in queries if query not in skipping] if skipping else queries
+        if rejected := self.tiers[0].offer(entering):
+            rejection = self._rejection(0, rejected[0])
+            self._record_rejections(items, rejection)
+            if demand is not None:
+                demand.on_rejection(len(items))
+            raise rejection
+
         if demand is not None:
             demand.on_arrival(len(items))
-
         if isinstance(items, LoadTestItems):
             for query in queries:
                 query.is_test = True
             self._count_test_queries(0, queries)
 
-        if may_be_rejected_later:
-            admissions: dict[int, Overloaded | None] = {}
-            for query in queries:
-                query.admissions = admissions
-
         if self._context.listener is not None:
             self._context.listener.on_arrival(queries)
-        if self._context.certified_length is None:
-            self.tiers[0].put(queries)
-        else:
-            self._put_by_length(queries, self._context.certified_length)
+        if skipping:
+            self._escalate(len(self.tiers) - 2, list(skipping))
         return queries
 
     def _count_test_queries(self, tier: int, queries: Sequence[Query]) -> None:
         if self._context.on_test_queries is not None and (count := sum(query.is_test for query in queries)):
             self._context.on_test_queries(tier, count)
 
-    def _put_by_length(self, queries: Sequence[Query], certified_length: int) -> None:
-        """Queue the texts that the certificate covers for the first tier, and the longer ones for the last."""
-        too_long = [query for query in queries if (query.length or 0) > certified_length]
+    def _texts_for_last_tier(self, queries: Sequence[Query]) -> Collection[Query]:
+        """Count the texts that are longer than the certificate covers, and return those that skip the early tiers."""
+        certified_length = self._context.certified_length
+        if certified_length is None:
+            return ()
+
+        too_long = dict.fromkeys(query for query in queries if (query.length or 0) > certified_length)
         if too_long:
             self._context.on_long_texts(len(too_long))
-
-        if too_long and self._context.skips_early_tiers:
-            self._escalate(len(self.tiers) - 2, too_long)
-            queries = [query for query in queries if (query.length or 0) <= certified_length]
-        if queries:
-            self.tiers[0].put(queries)
+        return too_long if self._context.skips_early_tiers else ()
 
     @cached_property
     def _loop(self) -> asyncio.AbstractEventLoop:
@@ -218,84 +219,10 @@ class RouterCore:
                 request.decoding_s = sum(query.decoding_s for query in queries)
             self.tiers[0].work.check_images(queries)
 
-    def _reject_request(self, query_ids: Collection[str]) -> None:
-        self._record_rejections(query_ids)
-        if self._context.demand is not None:
-            self._context.demand.on_rejection(len(query_ids))
-
-    def _admit_request(self, queries: Sequence[Query]) -> bool:
-        """Admit a request to the first tier, or raise `Overloaded`. Return whether a later tier is short of room."""
-        arriving = len(queries)
-        self.tiers[0].queue.classify(queries)
-        flow = queries[0].flow if queries else None
-
-        # Fast path: all queues are short.
-        if flow is None:
-            for tier in self.tiers:
-                if len(tier.queue.ordinary) + tier.queries_in_flight + arriving > tier.admission.always_admitted:
-                    break
-            else:
-                return False
-
-        first_tier, *later_tiers = self.tiers
-        if flow is None:
-            rejection = self._reject_if_full(first_tier, first_tier.queries_held, arriving)
-        else:
-            rejection = self._reject_bulk_if_full(first_tier, flow)
-
-        if rejection is not None:
-            self._reject_request([query.query_id for query in queries])
-            raise rejection
-
-        return any(tier.admission.is_overloaded or tier.admission.excess(tier.queries_held) > 0 for tier in later_tiers)
-
-    def _admit_escalations(self, tier: TierQueue, queries: Sequence[Query]) -> list[Query]:
-        """Return the queries that a later tier has room for, and end the others.
-
-        The tier takes all or none of a request's escalations, because a partly answered request fails anyway. During
-        an overload, it keeps half of its room for the queries that no missing vote could have settled.
-        """
-        tier.queue.classify(queries)
-        held = tier.queries_held
-
-        admitted: list[Query] = []
-        for query in queries:
-            rejection = None
-            if query.admissions is not None:
-                if tier.number not in query.admissions:
-                    query.admissions[tier.number] = self._reject_if_full(tier, held, 1)
-                rejection = query.admissions[tier.number]
-            if rejection is None and query.flow is not None:
-                rejection = self._reject_bulk_if_full(tier, query.flow)
-
-            may_degrade = query.lacks_vote and query.fallback is not None
-            gives_way = query.is_in_doubt and tier.admission.is_overloaded and tier.admission.excess(2 * held) > 0
-            if may_degrade and (rejection is not None or gives_way):
-                self._finish(query, query.fallback)
-            elif rejection is None:
-                admitted.append(query)
-                held += query.flow is None
-            else:
-                self._end_without_answer(query, "refused", rejection)
-
-        if len(admitted) < len(queries) and self._context.demand is not None:
-            self._context.demand.on_cold_tier(tier.number, len(queries) - len(admitted))
-        return admitted
-
-    def _reject_if_full(self, tier: TierQueue, ahead: int, arriving: int) -> Overloaded | None:
-        """Return the error for arriving queries, or None if they fit. An empty tier admits a request of any size."""
-        excess = tier.admission.excess(ahead + arriving)
-        if not ahead or excess <= 0:
-            return None
-
-        tier.admission.on_rejection(self._context.clock())
-        return Overloaded(retry_after_s=excess / tier.throughput_per_s)
-
-    def _reject_bulk_if_full(self, tier: TierQueue, flow: Flow) -> Overloaded | None:
-        """Return the error for the queries of a bulk request, or None if it fits. The tier decides once per request."""
-        if flow.excess_work is None:
-            flow.excess_work = tier.admission.bulk_excess(tier.queue.work_ahead_of(flow))
-        return Overloaded(retry_after_s=flow.excess_work / tier.throughput_per_s) if flow.excess_work > 0 else None
+    def _rejection(self, tier: int, query: Query) -> Overloaded:
+        """Return the error for a query that a tier has no room for. If it lacked a vote, that remains its cause."""
+        query.cause = query.cause or self.diagnosis.of_delay(tier, self._context.clock())
+        return Overloaded(self.tiers[tier].intake.retry_after_s(query), query.cause)
 
     def _start_if_cold(self, tier: int, queries: int) -> ColdStart | None:
         """Start a tier that is scaled to zero, and return the error for its queries. Return None if it is running."""
@@ -307,10 +234,12 @@ class RouterCore:
             self._context.demand.on_cold_tier(tier, queries)
         return cold_tiers.start_from(tier, member)
 
-    def _record_rejections(self, query_ids: Collection[str]) -> None:
+    def _record_rejections(self, query_ids: Collection[str], error: Overloaded) -> None:
         now_s = self._context.clock()
         for query_id in query_ids:
-            self._context.record(Answer(query_id, now_s, now_s, NO_TIER, MISSING_VOTE, 0.0, True, "refused"))
+            self._context.record(
+                Answer(query_id, now_s, now_s, NO_TIER, MISSING_VOTE, 0.0, True, "refused", cause=error.cause)
+            )
 
     def _deliver_answers(self, queries: Sequence[Query], callback: AnswersCallback, _finished: object) -> None:
         try:
@@ -334,7 +263,7 @@ class RouterCore:
                 answers.retry_after_s = self._retry_after_s()
             except Overloaded as rejection:
                 rejections.append(rejection)
-                answers.append(Unanswered(query.query_id))
+                answers.append(Unanswered(query.query_id, rejection.cause))
                 answers.retry_after_s = rejection.retry_after_s
 
             deciding_votes.append(query.deciding_votes)
@@ -430,15 +359,17 @@ class RouterCore:
             query.fallback = answer
             query.fallback_votes = query.deciding_votes
 
-        if self._start_if_cold(last_tier.number, 1) or last_tier.retry_in_s():
-            self._finish(query, query.fallback)
+        if cold_start := self._start_if_cold(last_tier.number, 1):
+            self._fall_back(query, Cause.parse(cold_start.cause))
+            return
+        if last_tier.retry_in_s():
+            self._fall_back(query, self.diagnosis.of_missing_vote(last_tier.tier.members[0], answer.done_s))
             return
 
-        last_tier.queue.classify([query])
-        if not last_tier.has_headroom or (query.flow is not None and self._reject_bulk_if_full(last_tier, query.flow)):
+        if not last_tier.has_headroom or last_tier.offer([query]):
             if self._context.demand is not None:
-                self._context.demand.on_cold_tier(last_tier.number, 1)
-            self._finish(query, query.fallback)
+                self._context.demand.on_shed(last_tier.number, 1)
+            self._fall_back(query, self.diagnosis.of_delay(last_tier.number, answer.done_s))
             return
 
         query.withheld_answer = answer
@@ -446,7 +377,6 @@ class RouterCore:
         query.carried_votes.clear()  # As in an audit, only the last tier's own members vote.
         if self._context.listener is not None:
             self._context.listener.on_withheld(query, last_tier.number)
-        last_tier.put([query])
 
     def _escalate(self, tier: int, queries: Sequence[Query]) -> None:
         """Move queries from `tier` to the next tier's queue, or reject them if that tier is full or scaled to zero."""
@@ -455,17 +385,30 @@ class RouterCore:
                 self._end_without_answer(query, "refused", cold_start)
             return
 
-        queries = self._admit_escalations(self.tiers[tier + 1], queries)
-        if not queries:
-            return
+        if rejected := self.tiers[tier + 1].offer(queries):
+            self.on_shed(tier + 1, rejected)
 
-        if self._context.listener is not None:
-            self._context.listener.on_escalation(tier, queries)
-        self.tiers[tier + 1].put(queries)
+        if self._context.listener is not None and len(rejected) < len(queries):
+            self._context.listener.on_escalation(tier, [query for query in queries if query not in rejected])
 
-    def on_deadline(self, query: Query) -> None:
+    def on_shed(self, tier: int, queries: Sequence[Query]) -> None:
+        """Reject queries that a tier has no room for, or give them their fallback if the load is not to blame."""
+        for query in queries:
+            rejection = self._rejection(tier, query)
+            is_model_down = Cause.parse(rejection.cause).kind in (MODEL_HUNG, MODEL_MISSING)
+            if query.fallback is not None and (is_model_down or query.lacks_vote or query.withheld_answer is not None):
+                self._finish(query, query.fallback)
+            else:
+                self._end_without_answer(query, "refused", rejection)
+
+        if self._context.demand is not None:
+            self._context.demand.on_shed(tier, len(queries))
+
+    def on_deadline(self, tier: int, query: Query) -> None:
         """Finish a query whose deadline passed while it was queued."""
-        self._finish(query, query.fallback)
+        cause = self.diagnosis.of_delay(tier, self._context.clock())
+        is_hasty = query.deadline_s - query.arrival_s < self._context.latency_s and not self.tiers[tier].intake.deferred
+        self._fall_back(query, Cause(CLIENT_TIMEOUT) if is_hasty and cause.kind == QUEUE_FULL else cause)
 
     def on_batch_end(self) -> None:
         """Send waiting audits, since a replica may now be idle."""
@@ -477,6 +420,10 @@ class RouterCore:
         if self.audits is not None and not self.audits.is_paused:
             self.audits.sampler.charge(run)
 
+    def _fall_back(self, query: Query, cause: Cause) -> None:
+        query.cause = cause
+        self._finish(query, query.fallback)
+
     def _finish(self, query: Query, answer: Answer | None) -> None:
         """Record a query's answer and deliver it. The query fails if `answer` is None."""
         if query.audited_answer is not None:
@@ -487,12 +434,19 @@ class RouterCore:
         if self._shadow is not None:
             answer = self._shadow.client_answer(query)
         if answer is None:
-            self._end_without_answer(query, "failed", Unanswered(query.query_id))
+            self._end_without_answer(query, "failed", Unanswered(query.query_id, self._cause_of_loss(query)))
             return
 
         if answer is query.fallback:
             answer = answer._replace(done_s=self._context.clock(), degraded=True, status="fallback", without="")
             query.deciding_votes = query.fallback_votes
+
+        if answer.degraded:
+            answer = answer._replace(cause=self._cause_of_loss(query))
+        elif answer.done_s - answer.arrival_s > self.tiers[answer.tier].slo_s:
+            cause = query.cause or self.diagnosis.of_delay(answer.tier, answer.done_s)
+            if cause.kind != QUEUE_FULL:  # Some wait is part of every plan.
+                answer = answer._replace(cause=LATE + cause.code)
 
         # A query is recorded and billed even if its client has disconnected.
         self._context.record(answer)
@@ -508,10 +462,16 @@ class RouterCore:
         elif self.audits is not None:
             self.audits.sample(query, answer)
 
-    def _end_without_answer(self, query: Query, status: str, error: Exception) -> None:
+    def _cause_of_loss(self, query: Query) -> str:
+        """Return a query's cause. If no vote failed, the last tier's output was of no use."""
+        return (query.cause or Cause(MODEL_FAILED, self.tiers[-1].tier.members[0])).code
+
+    def _end_without_answer(self, query: Query, status: str, error: Overloaded | Unanswered) -> None:
         """Record that no tier answered a query, and notify its client."""
         now_s = self._context.clock()
-        failure = Answer(query.query_id, query.arrival_s, now_s, NO_TIER, MISSING_VOTE, 0.0, True, status)
+        failure = Answer(
+            query.query_id, query.arrival_s, now_s, NO_TIER, MISSING_VOTE, 0.0, True, status, cause=error.cause
+        )
 
         self._context.record(failure)
         if self._context.listener is not None:

@@ -197,10 +197,13 @@ class DemandMeter:
         self._rejected += queries
 
     def on_cold_tier(self, tier: int, queries: int) -> None:
-        """Count queries that a cold or full tier rejected. Later tiers grow too, so that start-ups do not add up."""
+        """Count queries that a cold tier rejected."""
         if tier == 0:
             self._admitted += queries
+        self.on_shed(tier, queries)
 
+    def on_shed(self, tier: int, queries: int) -> None:
+        """Count queries that a tier had no room for. Later tiers grow too, so that start-ups do not add up."""
         stats = self._plan.stats
         for member, member_tier in self._tier_of.items():
             if member_tier >= tier:

@@ -203,12 +203,22 @@ class FairQueue:
         self._ordinary_credit -= work
         return batch, expired
 
-    def pop_bulk(self, now_s: float) -> tuple[list[Query], list[Query]]:
-        """Remove the bulk queries of one turn. Return them, and the expired ones."""
+    def pop_expired_ordinary(self, now_s: float) -> list[Query]:
+        """Remove and return the ordinary queries whose deadline has passed."""
+        expired = [query for query in self.ordinary if query.deadline_s <= now_s]
+        self.ordinary = deque(query for query in self.ordinary if query.deadline_s > now_s)
+        return expired
+
+    def pop_expired_bulk(self, now_s: float) -> list[Query]:
+        """Remove and return the bulk queries that can no longer be answered."""
         expired = [query for tagged in self._flows for query in self._pop_expired(tagged.flow, now_s)]
         if expired:
             self._flows = sorted(tagged for tagged in self._flows if tagged.flow.waiting)
+        return expired
 
+    def pop_bulk(self, now_s: float) -> tuple[list[Query], list[Query]]:
+        """Remove the bulk queries of one turn. Return them, and the expired ones."""
+        expired = self.pop_expired_bulk(now_s)
         size = BatchBytes(self._batch_bytes)
         batch: list[Query] = []
         work = 0.0

@@ -14,6 +14,7 @@ from __future__ import annotations
 from collections import Counter
 from collections.abc import Collection, Iterable, Sequence
 
+from coe.router.diagnosis import Diagnosis
 from coe.router.queries import Query
 from coe.types import Cascade
 from coe.types.outages import VoterOutage
@@ -60,7 +61,7 @@ class OutageDetector:
         """Return whether a voter is down."""
         return self._failures[member] >= FAILURES and now_s - self._last_failure_s[member] < MEMORY_S
 
-    def assign(self, queries: Iterable[Query], now_s: float) -> None:
+    def assign(self, queries: Iterable[Query], now_s: float, diagnosis: Diagnosis) -> None:
         """Mark new queries if voters are down, and give them the reduced cascade without exactly those, if any."""
         if not self._failures:
             return
@@ -68,4 +69,5 @@ class OutageDetector:
         down = frozenset(member for member in self._failures if self.is_down(member, now_s))
         for query in queries if down else ():
             query.lacks_vote = True
+            query.cause = diagnosis.of_missing_vote(min(down), now_s)
             query.outage = self._outages.get(down)

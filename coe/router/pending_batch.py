@@ -4,13 +4,16 @@ from __future__ import annotations
 
 import asyncio
 from collections.abc import Callable, Coroutine, Sequence
+from functools import partial
 from typing import Any, Protocol
 
 import numpy as np
 
 from coe.router.queries import Batch, Query, Votes
+from coe.router.timeouts import Timeout
 from coe.router.voting import TierRule
 from coe.types import MISSING_VOTE, BoolArray, IntArray, Probabilities
+from coe.types.causes import Cause
 
 
 class BatchOwner(Protocol):
@@ -80,6 +83,8 @@ class PendingBatch:
         """A mask of the votes that were requested from this tier's members."""
         self.failed = np.zeros((len(queries), members), dtype=np.bool_)
         """A mask of the requested votes that will never come."""
+        self.causes: dict[tuple[int, int], Cause] = {}
+        """Why they will not, by row and column. A vote without an entry was still outstanding when it was due."""
         self.undecided = np.ones(len(queries), dtype=np.bool_)
         """A mask of the queries that have not left the tier."""
         self.undecided_count = len(queries)
@@ -90,7 +95,7 @@ class PendingBatch:
         self.rounds = 0
         """The number of rounds that have started."""
         self._members_called = 0
-        self._members_pending = 0
+        self._members_pending: set[int] = set()
         self._is_last_round = False
         self._count_votes_handle: asyncio.Handle | None = None
 
@@ -98,7 +103,7 @@ class PendingBatch:
         self._due_s = np.array(due_s)
         self._latest_due_s = max(due_s)
         first_timeout_s = max(0.0, min(due_s) - clock())
-        self._timer = self.loop.call_later(first_timeout_s, self.run_guarded, self._settle_overdue)
+        self._timer = Timeout(self.loop, first_timeout_s, partial(self.run_guarded, self._settle_overdue))
 
     @property
     def undecided_rows(self) -> IntArray:
@@ -113,6 +118,10 @@ class PendingBatch:
             return rows
         return rows[self.undecided[rows]]
 
+    def awaits(self, rows: IntArray, column: int) -> bool:
+        """Return whether any of `rows` still waits for a member's vote."""
+        return not self._has_ended and column in self._members_pending and bool(self.undecided[rows].any())
+
     def latest_due_s(self, rows: IntArray) -> float:
         """Return the time after which none of `rows` waits for votes."""
         if len(rows) == len(self.queries):
@@ -123,13 +132,13 @@ class PendingBatch:
         """Expect votes on `rows` from the members in `columns`."""
         self.rounds += 1
         self._members_called = len(columns)
-        self._members_pending = self._members_called
+        self._members_pending = set(columns)
         self._is_last_round = is_last
         self.requested[rows[:, np.newaxis], columns] = True
 
     def add_votes(self, rows: IntArray, column: int, votes: Votes) -> None:
         """Store one member's votes on `rows`. Votes on queries that have left the tier are ignored."""
-        if self._has_ended:
+        if self._has_ended or column not in self._members_pending:
             return
 
         if self.undecided_count < len(self.queries):
@@ -138,17 +147,19 @@ class PendingBatch:
 
         self.answers[rows, column] = votes.answers
         self.probs[rows, column] = votes.probs
-        if votes.missing is not None:
-            self.failed[rows[votes.missing], column] = True
-        self._on_member_done()
+        self._on_member_done(column)
 
-    def mark_failed(self, rows: IntArray, column: int) -> None:
-        """Record that one member will not vote on `rows`."""
-        if self._has_ended:
-            return
+    def mark_failed(self, rows: IntArray, column: int, cause: Cause) -> None:
+        """Record that one member's call has ended without votes on `rows`."""
+        if not self._has_ended and column in self._members_pending:
+            self.mark_missing(rows, column, cause)
+            self._on_member_done(column)
 
-        self.failed[self.undecided_among(rows), column] = True
-        self._on_member_done()
+    def mark_missing(self, rows: IntArray, column: int, cause: Cause) -> None:
+        """Record that one member will not vote on `rows`, though it may on others."""
+        rows = self.undecided_among(rows)
+        self.failed[rows, column] = True
+        self.causes.update({(row, column): cause for row in rows.tolist()})
 
     def run_guarded(self, step: Callable[[], None]) -> None:
         """Run a step of the batch. An internal error ends the batch, so that its clients do not wait forever."""
@@ -183,10 +194,10 @@ class PendingBatch:
                     query.result.set_exception(error)
         self._on_end(self, error)
 
-    def _on_member_done(self) -> None:
+    def _on_member_done(self, column: int) -> None:
         """Count the votes if the round is complete, or schedule a count if an early decision is possible."""
-        self._members_pending -= 1
-        members_done = self._members_called - self._members_pending
+        self._members_pending.remove(column)
+        members_done = self._members_called - len(self._members_pending)
 
         if not self._members_pending:
             self._count_votes()
@@ -216,7 +227,7 @@ class PendingBatch:
         if self.undecided_count and not self._has_ended:
             next_due_s = float(self._due_s[self.undecided].min())
             timeout_s = max(0.0, next_due_s - self._clock())
-            self._timer = self.loop.call_later(timeout_s, self.run_guarded, self._settle_overdue)
+            self._timer = Timeout(self.loop, timeout_s, partial(self.run_guarded, self._settle_overdue))
 
         self._advance()
 

@@ -3,6 +3,7 @@
 from __future__ import annotations
 
 import math
+from collections.abc import Sequence
 
 import numpy as np
 
@@ -21,15 +22,18 @@ class Prober:
 
     Args:
         member: The voter, or the lead of a shared replica.
-        columns: The number of members in its tier.
+        members: The members of its tier.
         caller: The tier's caller, which bills the call and reports its outcome.
         context: The router's settings.
         timeout_s: The time that the voter has to reply.
     """
 
-    def __init__(self, member: str, columns: int, caller: TierCaller, context: RouterContext, timeout_s: float) -> None:
+    def __init__(
+        self, member: str, members: Sequence[str], caller: TierCaller, context: RouterContext, timeout_s: float
+    ) -> None:
         self._member = member
-        self._columns = columns
+        self._column = members.index(member)
+        self._columns = len(members)
         self._caller = caller
         self._context = context
         self._timeout_s = timeout_s
@@ -58,7 +62,7 @@ class Prober:
             clock=self._context.clock,
             on_end=self._on_end,
         )
-        batch.start_round([0], batch.undecided_rows, is_last=True)
+        batch.start_round([self._column], batch.undecided_rows, is_last=True)
         self._caller.probe(self._member, batch)
 
     def settle(self, batch: PendingBatch, *, is_final: bool, mask: BoolArray | None) -> None:

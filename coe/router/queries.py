@@ -16,6 +16,7 @@ from coe.errors import InvalidInput
 from coe.types import ABSTAINED, MISSING_VOTE, BoolArray, FloatArray, IntArray, Placement, Probabilities, Tokens
 from coe.types.batch_times import TimedBatch
 from coe.types.cascades import ProbabilityScale
+from coe.types.causes import Cause
 from coe.types.outages import VoterOutage
 from coe.types.records import Answer
 
@@ -40,9 +41,11 @@ def holds_files(items: Item | Batch) -> bool:
 class Overloaded(Exception):
     """The queues are too long to meet the latency SLO. The client should retry after `retry_after_s`."""
 
-    def __init__(self, retry_after_s: float) -> None:
-        super().__init__(f"the queues are full; try again in {retry_after_s:.1f} s")
+    def __init__(self, retry_after_s: float, cause: Cause | None = None) -> None:
+        message = f"the queues are full; try again in {retry_after_s:.1f} s"
+        super().__init__(message if cause is None else f"{message}. {cause}")
         self.retry_after_s = retry_after_s
+        self.cause = "" if cause is None else cause.code
 
 
 class TooMuchWork(InvalidInput):
@@ -51,6 +54,14 @@ class TooMuchWork(InvalidInput):
 
 class Unanswered(Exception):
     """A query has no answer: no member gave one that may be used, or the tier that it needed was full."""
+
+    def __init__(self, query_id: str = "", cause: str = "") -> None:
+        super().__init__(query_id)
+        self.cause = cause
+
+
+class NoReplica(Exception):
+    """No replica of the deployment is running."""
 
 
 class InvalidReply(Exception):
@@ -219,6 +230,8 @@ class Flow:
     max_work: float = 0.0
     """The low and the high estimate of the work that has reached it."""
     is_bulk: bool = False
+    is_admitted: bool | None = None
+    """Whether the tier takes its ordinary queries; None until it has decided."""
     excess_work: float | None = None
     """By how much the work ahead of it exceeded the tier's limit when it became bulk. If positive, it is rejected."""
     waiting: deque[Query] = field(default_factory=deque)
@@ -274,10 +287,10 @@ class Query:
     """In shadow mode, the answer that the cascade would have given."""
     reference_vote: VoteRow | None = None
     """In shadow mode, the vote that the client gets."""
-    admissions: dict[int, Overloaded | None] | None = None
-    """Set if the request arrived while a later tier was full: each later tier's rejection of it, or None if that tier
-    admitted it. All queries of the request share this dictionary.
-    """
+    deferred_s: float = 0.0
+    """How long it has waited for room in full tiers."""
+    cause: Cause | None = None
+    """The reason for its latest missing vote, or for its rejection."""
     length: int | None = None
     """The item's characters, bytes or pixels, if the router measures them."""
     decoding_s: float = 0.0

@@ -14,13 +14,16 @@ import numpy as np
 
 from coe.cascade.evaluate import has_missing_vote
 from coe.cost.capacity import half
+from coe.router import admission
 from coe.router.admission import Admission
 from coe.router.batch_limits import TurnSize
 from coe.router.calls import TierCaller
-from coe.router.capacity import ArrivalGaps, ThroughputEstimate, TierCapacity
+from coe.router.capacity import ArrivalGaps, TierCapacity
 from coe.router.context import RouterContext
+from coe.router.diagnosis import Diagnosis
 from coe.router.fair_queue import FairQueue
-from coe.router.outages import OutageDetector
+from coe.router.intake import Intake
+from coe.router.outages import OutageDetector, is_voter
 from coe.router.pending_batch import PendingBatch
 from coe.router.probes import Prober
 from coe.router.queries import Query, VoteRow
@@ -32,7 +35,7 @@ from coe.types.records import BatchRun
 from coe.types.tables import Decision
 
 VOTE_TIMEOUT_FACTOR = 2.0
-"""A query waits for a tier's votes for at most this multiple of the latency SLO, which allows one call and a retry."""
+"""If calls time out at the SLO, a query waits for this multiple of it, which allows one call and a retry."""
 
 
 class _AuditTurn(NamedTuple):
@@ -44,6 +47,7 @@ class TierRouter(Protocol):
     """The router that owns a tier and receives its events."""
 
     outages: OutageDetector
+    diagnosis: Diagnosis
 
     def on_decision(
         self, tier: int, queries: Sequence[Query], decision: Decision, votes: Sequence[Sequence[int]]
@@ -57,7 +61,10 @@ class TierRouter(Protocol):
             votes: For each query, each voter's class, `MISSING_VOTE` or `ABSTAINED`.
         """
 
-    def on_deadline(self, query: Query) -> None:
+    def on_shed(self, tier: int, queries: Sequence[Query]) -> None:
+        """Finish queries that the tier has no room for."""
+
+    def on_deadline(self, tier: int, query: Query) -> None:
         """Finish a query whose deadline passed while it was queued."""
 
     def on_batch_end(self) -> None:
@@ -112,16 +119,31 @@ class TierQueue:
         self._capacity = TierCapacity(
             tier_placements, context.round_trip_s, staged=self.tier.dispatch == "staged", routers=context.routers
         )
+        is_last_resort = self._needs_all_votes or not is_voter(cascade, self.tier.members)
+        self._is_patient = context.waits_for_slow_calls and is_last_resort
         self._caller = TierCaller(
-            number, self.tier.members, tier_placements, self._capacity, context, router.outages, router.on_audit_call
+            number,
+            self.tier.members,
+            tier_placements,
+            self._capacity,
+            context,
+            router.outages,
+            router.on_audit_call,
+            router.diagnosis,
+            is_patient=self._is_patient,
+            on_long_call=self._on_long_call,
         )
         self._probers = {
-            member: Prober(member, len(self.tier.members), self._caller, context, self.slo_s)
-            for member in tier_placements
+            member: Prober(member, self.tier.members, self._caller, context, self.slo_s) for member in tier_placements
         }
-        self._throughput = ThroughputEstimate()
-        backlog_s = context.backlog_s[number] if context.backlog_s else None
-        self.admission = Admission(self._capacity, self._throughput, self.slo_s, backlog_s)
+        self.admission = Admission(
+            self._capacity.batch_size,
+            self._capacity.saturating_batches,
+            self._capacity.planned_per_s,
+            self.slo_s,
+            backlog_s=context.backlog_s[number] if context.backlog_s else 0.0,
+        )
+        self.full_batch_s = self._capacity.full_batch_s
 
         # Batching
         self.batch_size = self._capacity.batch_size
@@ -137,8 +159,7 @@ class TierQueue:
             reach=context.reach[number] if context.reach else 0.0,
             batch_bytes=context.batch_bytes,
         )
-        self.queries_in_flight = 0
-        """The ordinary queries in flight."""
+        self.intake = Intake(number, self.admission, self.queue, partial(router.on_deadline, number))
         self._turns_in_flight: list[float] = []
         """The work of each batch in flight that was sent in a bulk turn."""
         self._waiting_audits: _AuditTurn | None = None
@@ -158,17 +179,12 @@ class TierQueue:
     @property
     def throughput_per_s(self) -> float:
         """The queries per second that the tier can decide: as planned, or as observed if that is clearly lower."""
-        return self._throughput.per_s(self._capacity.planned_per_s)
+        return admission.throughput_per_s(self.admission)
 
     @property
     def queue_length(self) -> int:
-        """The queries that wait, including those of bulk requests."""
-        return len(self.queue)
-
-    @property
-    def queries_held(self) -> int:
-        """The ordinary queries that are queued or in flight."""
-        return len(self.queue.ordinary) + self.queries_in_flight
+        """The queries that wait, including deferred ones and those of bulk requests."""
+        return len(self.queue) + len(self.intake.deferred)
 
     @property
     def has_spare_capacity(self) -> bool:
@@ -178,7 +194,7 @@ class TierQueue:
     @property
     def has_headroom(self) -> bool:
         """Whether the tier is at most half full, so that optional work does not make it reject queries."""
-        return self.admission.excess(2 * self.queries_held) <= 0
+        return not self.intake.deferred and 2 * self.intake.held <= admission.limit(self.admission)
 
     def retry_in_s(self) -> float | None:
         """Return the time until the next trial call to a member, or None if a member is healthy."""
@@ -188,23 +204,44 @@ class TierQueue:
         """Adjust the limits to a deployment's current number of replicas."""
         self._capacity.resize(deployment, replicas)
         self._caller.rebalance()
-        self._schedule_check()
+        self._on_capacity_change()
 
     def set_router_count(self, routers: int) -> None:
         """Adjust the limits to the current number of routers."""
         self._capacity.set_router_count(routers)
+        self._on_capacity_change()
+
+    def _on_capacity_change(self) -> None:
+        self.admission.replicas = self._capacity.saturating_batches
+        self.admission.planned_per_s = self._capacity.planned_per_s
         self._schedule_check()
 
     # --- Batching -----------------------------------------------------------------------------------------------------
 
-    def put(self, queries: Sequence[Query]) -> None:
-        """Add queries that the queue has classified."""
+    def offer(self, queries: Sequence[Query]) -> list[Query]:
+        """Queue or defer arriving queries, and return those that are rejected."""
         now_s = self._context.clock()
-        is_tier_empty = not self.queue.ordinary and not self.queries_in_flight
-        self._arrival_gaps.record_arrival(now_s, is_first=is_tier_empty)
+        self._release_deferred(now_s)
+        self._arrival_gaps.record_arrival(now_s, is_first=not self.intake.held)
 
-        self.queue.put(queries, now_s)
-        self._schedule_check()
+        self.queue.classify(queries)
+        admitted, rejected = self.intake.receive(queries, now_s)
+        if admitted:
+            self.queue.put(admitted, now_s)
+            self._schedule_check()
+        return rejected
+
+    def _release_deferred(self, now_s: float) -> None:
+        """Queue the deferred queries that have room, and shed the others if their queue stands."""
+        if not self.admission.is_adapting:
+            return
+
+        admitted, shed = self.intake.release(now_s)
+        if admitted:
+            self.queue.put(admitted, now_s)
+            self._schedule_check()
+        if shed:
+            self._router.on_shed(self.number, shed)
 
     async def run(self) -> None:
         """Send batches until canceled. Raises any error that occurs while forming one."""
@@ -278,14 +315,27 @@ class TierQueue:
     def _send_batch(self) -> None:
         """Take a slot and start the next batch, unless all of its queries have expired."""
         queries, expired = self.queue.pop_ordinary(self._context.clock())
-        for query in expired:
-            self._router.on_deadline(query)
+        if expired:
+            self._expire(expired)
         if not queries:
             return
 
-        self.queries_in_flight += len(queries)
         self._take_slot(queries)
         self._start_voting(queries, self._on_batch_end)
+
+    def _expire(self, queries: Sequence[Query]) -> None:
+        """Finish ordinary queries that have left the queue at their deadline, and pass on their room."""
+        for query in queries:
+            self._router.on_deadline(self.number, query)
+        self.intake.held -= len(queries)
+        self._release_deferred(self._context.clock())
+
+    def _on_long_call(self) -> None:
+        """Keep the deadlines of the queued queries while no batch can leave."""
+        now_s = self._context.clock()
+        self._expire(self.queue.pop_expired_ordinary(now_s))
+        for query in self.queue.pop_expired_bulk(now_s):
+            self._router.on_deadline(self.number, query)
 
     def _take_slot(self, queries: Sequence[Query]) -> None:
         """Take a slot for a batch, and report that it has left the queue."""
@@ -299,15 +349,19 @@ class TierQueue:
     def _on_batch_end(self, batch: PendingBatch, error: Exception | None) -> None:
         """Update the throughput estimate and release the slot of a batch that needs no more votes."""
         batch_size = len(batch.queries)
-        self.queries_in_flight -= batch_size
+        self.intake.held -= batch_size
 
         # Only a saturated tier reveals its throughput, and time lost on failed members says nothing about it.
         is_saturated = batch_size == self.batch_size and self._capacity.batches.is_full and bool(self.queue.ordinary)
         is_valid_sample = is_saturated and error is None and not batch.failed.any()
         now_s = self._context.clock()
         work = sum(map(self.work.as_planned, batch.queries)) if self.work.curves and is_valid_sample else batch_size
-        self._throughput.on_batch_end(now_s, work, is_full=is_valid_sample)
-        self.admission.on_batch_end(now_s, batch_size, latency_s=now_s - batch.queries[0].arrival_s)
+        admission.observe_throughput(self.admission, now_s, work, is_valid_sample)
+
+        first = batch.queries[0]
+        present = self.intake.held + len(self.intake.deferred)
+        admission.adapt_limit(self.admission, batch_size, now_s - first.arrival_s - first.deferred_s, present)
+        self._release_deferred(now_s)
         self._release_slot()
 
     def _release_slot(self) -> None:
@@ -339,7 +393,7 @@ class TierQueue:
         now_s = self._context.clock()
         queries, expired = self.queue.pop_bulk(now_s)
         for query in expired:
-            self._router.on_deadline(query)
+            self._router.on_deadline(self.number, query)
         if not queries:
             return
 
@@ -421,16 +475,14 @@ class TierQueue:
         has_large_items: bool = False,
     ) -> None:
         """Create the pending batch and make its first calls."""
-        # The remaining tiers share the time until a query's deadline equally.
         now_s = self._context.clock()
-        max_wait_s = VOTE_TIMEOUT_FACTOR * self.slo_s
-        due_s = [now_s + min((query.deadline_s - now_s) / self._tiers_left, max_wait_s) for query in queries]
+        due_s = self._votes_due_s(queries, now_s)
 
         # A single item needs no copy.
         items = np.array([query.item for query in queries]) if len(queries) > 1 else queries[0].item[np.newaxis]
 
         if self.number == 0:
-            self._router.outages.assign(queries, now_s)
+            self._router.outages.assign(queries, now_s, self._router.diagnosis)
         rules = self._rules_for(queries)
 
         batch = PendingBatch(
@@ -447,6 +499,16 @@ class TierQueue:
             rules=rules,
         )
         batch.run_guarded(partial(self.call_next_members, batch))
+
+    def _votes_due_s(self, queries: Sequence[Query], now_s: float) -> list[float]:
+        """Return when each query stops waiting for this tier. The remaining tiers share its time equally."""
+        default_s = longest_s = VOTE_TIMEOUT_FACTOR * self.slo_s
+        if self._is_patient:
+            default_s = admission.max_wait_s(self.slo_s)
+            longest_s = admission.max_request_s(self.slo_s)
+
+        shares_s = [(query.deadline_s - now_s) / self._tiers_left for query in queries]
+        return [now_s + (default_s if share_s == math.inf else min(share_s, longest_s)) for share_s in shares_s]
 
     def _initial_votes(self, queries: Sequence[Query]) -> tuple[IntArray, Probabilities]:
         """Return a new batch's answers and probabilities, in which only the carried votes are filled in."""
@@ -560,6 +622,7 @@ class TierQueue:
         if True in decision.degraded.tolist():
             failed = batch.failed[rows][:, rule.own_columns]
             decision = replace(decision, degraded=has_missing_vote(answers, failed))
+            self._note_causes(batch, rows)
 
         batch.undecided[rows] = False
         batch.undecided_count -= len(rows)
@@ -572,6 +635,15 @@ class TierQueue:
             query.deciding_votes = VoteRow(batch.answers, batch.probs, row, self._voters)
             queries.append(query)
         self._router.on_decision(self.number, queries, decision, answers.tolist())
+
+    def _note_causes(self, batch: PendingBatch, rows: IntArray) -> None:
+        """Give each query with a failed vote the cause of that failure."""
+        for position, column in np.argwhere(batch.failed[rows]).tolist():
+            row = int(rows[position])
+            query = batch.queries[row]
+            query.cause = batch.causes.get((row, column)) or self._router.diagnosis.of_missing_vote(
+                self.tier.members[column], self._context.clock(), has_deadline=query.deadline_s < math.inf
+            )
 
     def _votes_on(self, batch: PendingBatch, rows: IntArray) -> tuple[IntArray, Probabilities]:
         """Return the answers and probabilities of some rows, in which equal classes stand for equal sets of labels."""

@@ -14,6 +14,7 @@ from collections.abc import Sequence
 from operator import attrgetter
 
 from coe.errors import Problem
+from coe.router.admission import max_request_s
 from coe.router.capacity import TierCapacity
 from coe.router.context import RouterContext
 from coe.router.queries import Query, TooMuchWork
@@ -29,9 +30,6 @@ LARGE_IMAGES_SHARE = 0.25
 """A batch or a request of large images takes more than this share of the SLO to decode."""
 LARGE_TEXTS_SHARE = 0.5
 """The same for a batch of large texts. Their estimate is less certain, since a model may truncate them."""
-MIN_REQUEST_S = 10.0
-REQUEST_SLOS = 10
-"""A request may take this many SLOs, and at least `MIN_REQUEST_S`, as Ray Serve's proxy allows."""
 SHORT_LENGTH = 100
 """The initial mean length if the plan has none, which means that its texts are short."""
 MEAN_LENGTH_WINDOW = 1000
@@ -67,7 +65,7 @@ class WorkEstimate:
         self._planned = [placement for placement in placements if not placement.is_standby]
         self._capacity = capacity
         self._slo_s = slo_s
-        self._max_request_s = max(MIN_REQUEST_S, REQUEST_SLOS * slo_s)
+        self._max_request_s = max_request_s(slo_s)
         self._threads = max(context.decoding_threads.get(placement.deployment, 1) for placement in placements)
 
         self.curves = list({placement.work_by_length for placement in self._planned if placement.work_by_length})

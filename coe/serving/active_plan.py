@@ -38,7 +38,15 @@ from coe.router.context import RouterContext
 from coe.router.core import RouterCore
 from coe.router.decision_counter import DecisionCounter
 from coe.router.demand import DemandMeter
-from coe.router.queries import AnswersCallback, CostTracker, LateReply, LoadTestItems, ModelFailed, Unanswered
+from coe.router.queries import (
+    AnswersCallback,
+    CostTracker,
+    LateReply,
+    LoadTestItems,
+    ModelFailed,
+    NoReplica,
+    Unanswered,
+)
 from coe.router.sample_answers import SampleAnswers, has_free_idle_time
 from coe.router.scaling import deployed_placements
 from coe.router.work import mean_length
@@ -46,6 +54,7 @@ from coe.serving.background_jobs import BackgroundJob, JobSupervisor
 from coe.serving.cluster_snapshot import Cluster
 from coe.serving.cluster_watch import ClusterWatch
 from coe.serving.drift_state import DriftMemory, FolderStore
+from coe.serving.episodes import EpisodeLog
 from coe.serving.http.text_counts import LONG_TEXTS, TRUNCATED_TEXTS
 from coe.serving.ledgers import open_ledger
 from coe.serving.live_totals import LiveTotals
@@ -56,7 +65,6 @@ from coe.serving.router_config import RouterSettings
 from coe.serving.shared_totals import SharedTotals
 from coe.serving.startup import Startup
 from coe.serving.surroundings import ClusterView, ModelAccess, ReplicaNodes
-from coe.serving.transport import NoReplica
 from coe.types import Plan
 from coe.types.batch_times import TimedBatch
 from coe.types.records import Answer, Record
@@ -127,6 +135,7 @@ class ActivePlan:
         self._clock = clock
 
         self._peer_ids: Collection[str] = ()
+        self._episodes = EpisodeLog()
         self._failure_counts: Counter[str] = Counter()  # by deployment
         self._last_errors: dict[str, tuple[float, str]] = {}  # member -> (time, message) of its last exception
         self._full_batches: dict[str, set[TimedBatch]] = defaultdict(set)  # by deployment, one for each replica
@@ -274,6 +283,7 @@ class ActivePlan:
             routers=plan.router.replicas,
             hedge_after=plan.workload.hedge_after,
             rejects_degraded=plan.workload.rejects_degraded,
+            waits_for_slow_calls=plan.workload.waits_for_slow_calls,
             outages=plan.outages,
             is_starting=self._is_starting,
             batch_bytes=_max_batch_bytes(),
@@ -445,8 +455,12 @@ class ActivePlan:
     # --- Records and alerts -------------------------------------------------------------------------------------------
 
     async def _flush_periodically(self) -> None:
+        loop = asyncio.get_running_loop()
         while True:
+            due_s = loop.time() + FLUSH_INTERVAL_S
             await asyncio.sleep(FLUSH_INTERVAL_S)
+            self._core.diagnosis.on_timer(self._clock(), loop.time() - due_s)
+
             self._note_startup()
             self._check_for_shift()
             self._repeat_audit_settings()
@@ -457,7 +471,11 @@ class ActivePlan:
                 self._sample_expiry.maintain(self._clock())
 
     def _record(self, record: Record) -> None:
-        self._recorder.record(record if self._startup.is_past else self._startup.mark(record))
+        if not self._startup.is_past:
+            record = self._startup.mark(record)
+        if type(record) is Answer and record.cause:
+            self._episodes.note(record)
+        self._recorder.record(record)
 
     def _note_simulated(self, deployment: str) -> None:
         facts = self.totals.running.facts

@@ -35,7 +35,7 @@ from coe.serving.readiness import ReadinessRule
 from coe.serving.router import BoundRouter, Router
 from coe.serving.router_config import LiveConfig, RouterSettings, item_format
 from coe.serving.scaling_policy import ROUTER, member_options, router_options
-from coe.serving.serve_models import longest_slo_s
+from coe.serving.serve_models import longest_call_s, longest_slo_s
 from coe.types import Access, Audits, LedgerLimits, Offer, Placement, Plan, Scaling, Tracing
 from coe.types.clients import ClientSettings
 
@@ -45,8 +45,8 @@ MEMBER_QUEUE = 8
 RETRY_S = 2.0
 """The `Retry-After` of Serve's proxy while no router runs."""
 
-GPU_HEALTH_S = 2.0
-"""The time between health checks of a replica on a GPU. Serve replaces it after three failures."""
+HEALTH_CHECK_S = 2.0
+"""The time between health checks of a model's replica. Serve replaces it after three failures."""
 
 SHUTDOWN_S = 10.0
 """The time that a stopping replica has to finish its work. Batches take far less."""
@@ -173,12 +173,12 @@ class _ApplicationBuilder:
         plan = self.args.plan
         if placement.api is None:
             deployment = self._model_deployment(MemberReplica, placement)
-            return deployment.bind(plan.pool, placement, plan.python_path, plan.device(placement))
+            return deployment.bind(plan.pool, placement, plan.python_path, plan.device(placement), longest_slo_s(plan))
 
         price = plan.api(placement.api)
         call_settings = [price.model_dump(mode="json"), placement.calls_at_once, placement.batch_size]
         if placement.calls_deployment:
-            timeout_s = longest_slo_s(plan)
+            timeout_s = longest_call_s(plan)
             deployment = self._model_deployment(DeploymentReplica, placement, restarts_on=[call_settings, timeout_s])
             return deployment.bind(plan.pool, placement, price, plan.python_path, timeout_s)
 
@@ -192,8 +192,8 @@ class _ApplicationBuilder:
         round_trip_s = plan.round_trip_s.get(placement.deployment, 0.0)
 
         options = member_options(plan, placement, args.scaling, self.build_id, starts_at_plan=args.starts_at_plan)
-        if placement.api is None and plan.device(placement).accelerators_per_node:
-            options["health_check_period_s"] = GPU_HEALTH_S
+        if placement.api is None:
+            options["health_check_period_s"] = HEALTH_CHECK_S
 
         return self._deployment(
             replica,

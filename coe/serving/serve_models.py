@@ -13,6 +13,7 @@ from ray.serve.handle import DeploymentHandle
 
 from coe.data.lengths import length_function
 from coe.errors import Unavailable
+from coe.router.admission import max_request_s
 from coe.router.cold_start import deployments_allowed_at_zero
 from coe.router.fleet import needs_fleet_policy
 from coe.router.queries import MemberReply
@@ -221,5 +222,11 @@ class ServeModels(ModelAccess):
 
 
 def longest_slo_s(plan: Plan) -> float:
-    """Return the latency SLO of the slowest tier, after which no query waits for a call."""
+    """Return the latency SLO of the slowest tier."""
     return max([plan.workload.latency_s, *plan.slow_tiers.values()])
+
+
+def longest_call_s(plan: Plan) -> float:
+    """Return the time after which no query waits for a call."""
+    slo_s = longest_slo_s(plan)
+    return max_request_s(slo_s) if plan.workload.waits_for_slow_calls else slo_s

@@ -53,7 +53,7 @@ class Startup:
     def mark(self, record: Record) -> Record:
         """Return a record with the status `STARTING` if it is a failure that began during the start-up."""
         if isinstance(record, Answer) and record.answer == MISSING_VOTE and self._includes(record.arrival_s):
-            return record._replace(status=STARTING)
+            return record._replace(status=STARTING, cause="")
 
         if isinstance(record, BatchRun) and record.status == "failed" and self._includes(record.start_s):
             may_have_fee = record.fee_usd > 0 or record.unpriced > 0

@@ -16,7 +16,7 @@ import numpy as np
 
 from coe.cost.capacity import IN_FLIGHT_PER_REPLICA
 from coe.router.balancing import ROUTER, Balancer, ReplicaSubset, replica_subset
-from coe.router.queries import Call, DeviceLost, MemberReply, Withdrawn
+from coe.router.queries import Call, DeviceLost, MemberReply, NoReplica, Withdrawn
 from coe.serving.wire import REPLY_KEYS, WITHDRAWN, Malformed, Message, ReplicaClosing, RouterEnd
 from coe.types import Placement
 from coe.types.batch_times import TimedBatch
@@ -29,10 +29,6 @@ CONNECT_TIMEOUT_S = 1.0
 
 FailureHandler = Callable[["asyncio.Future[MemberReply]", Exception], None]
 """Receives the future of a call that failed, and the error."""
-
-
-class NoReplica(Exception):
-    """No replica of the deployment is running."""
 
 
 class MemberError(Exception):

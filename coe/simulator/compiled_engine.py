@@ -5,7 +5,7 @@ idle. A batch ends before the query that would take it beyond its limit of work.
 Every member of the tier is called with the batch; when all have answered, its queries end or join the next tier's queue.
 These are the rules of `coe.router`, implemented a second time. `benchmarks.simulator.reference_engine` is a readable
 version; tests compare both it and the router's own code with this one. Every request is one item of a planned size, which
-`coe.router.fair_queue` serves in order of arrival.
+`coe.router.fair_queue` serves in order of arrival. `coe.simulator.compiled_intake` defers and rejects the excess of a full tier.
 
 Replicas of a placement are a heap of the times at which they are free; batches in flight are a heap of the times at which they
 are done. No memory is allocated per query or per batch. Each router has queues of its own and gets every so many-th query; the
@@ -18,12 +18,13 @@ each placement, and their starts and ends are events.
 
 from __future__ import annotations
 
-from dataclasses import dataclass
+from dataclasses import dataclass, field
 
 import numpy as np
 
 from coe.cost.capacity import MAX_BATCH_WORK
 from coe.router.capacity import MIN_LONE_ARRIVALS
+from coe.simulator.compiled_intake import end_batch, new_intakes, receive, release
 from coe.simulator.network import Network, QueryLoad
 from coe.simulator.shared_gpus import NO_GPU
 from coe.types import FloatArray, IntArray
@@ -59,13 +60,14 @@ class Outcome:
     """The result of a run: every query and every call.
 
     done_s: (queries,).  entered_s, batched_s: (queries, tiers), when a query joined a tier's queue and when its batch was sent;
-    NaN where it never came.
+    NaN where it never came.  rejected_s: (queries,), set where `done_s` is NaN; empty if every query is queued.
     """
 
     done_s: FloatArray
     entered_s: FloatArray
     batched_s: FloatArray
     calls: CallTable
+    rejected_s: FloatArray = field(default_factory=lambda: np.empty(0))
 
 
 @dataclass(frozen=True)
@@ -94,20 +96,42 @@ def run(network: Network, load: QueryLoad, jitter: FloatArray) -> Outcome:
     log = np.empty((most_calls, 3), dtype=np.int64)
     times = np.empty((most_calls, 3))
     done_s, by_tier, by_placement = _results(network, load)
+    intakes = new_intakes(network.admissions, network.routers, len(load.arrival_s))
     count = _simulate(
-        *_arguments(network, load, jitter), 0.0, done_s, by_tier, by_placement, entered, batched, log, times, True
+        *_arguments(network, load, jitter),
+        intakes,
+        0.0,
+        done_s,
+        by_tier,
+        by_placement,
+        entered,
+        batched,
+        log,
+        times,
+        True,
     )
     log, times = log[:count], times[:count]
     calls = CallTable(log[:, 0], log[:, 1], log[:, 2], times[:, 0], times[:, 1], times[:, 2])
-    return Outcome(done_s, entered, batched, calls)
+    return Outcome(done_s, entered, batched, calls, np.empty(0) if intakes is None else intakes.rejected_s)
 
 
 def run_totals(network: Network, load: QueryLoad, jitter: FloatArray, since_s: float = 0.0) -> EngineTotals:
     """The end of every query, and sums of the events from `since_s` on."""
     none, no_log = np.empty((0, 0)), np.empty((0, 0), dtype=np.int64)
     done_s, by_tier, by_placement = _results(network, load)
+    intakes = new_intakes(network.admissions, network.routers, len(load.arrival_s))
     _simulate(
-        *_arguments(network, load, jitter), since_s, done_s, by_tier, by_placement, none, none, no_log, none, False
+        *_arguments(network, load, jitter),
+        intakes,
+        since_s,
+        done_s,
+        by_tier,
+        by_placement,
+        none,
+        none,
+        no_log,
+        none,
+        False,
     )
     calls, items = (by_placement[:, i].astype(np.int64) for i in range(2))
     return EngineTotals(done_s, by_tier[:, 0].astype(np.int64), by_tier[:, 1], calls, items, *by_placement[:, 2:].T)
@@ -324,7 +348,7 @@ def _simulate(  # type: ignore[no-untyped-def]
     joined_s, router_free_s, coming, lane_tier, queue, head, tail, under_way, last_s, alone,
     batch_of, batch_count, batch_lane, free_slots, done_times, done_numbers, free_at, credit,
     batch_number, next_member, open_calls, to_continue, replied_s, calls, stations, processes, busy_on,
-    since_s, done_s, by_tier, by_placement, entered_s, batched_s, log, log_times, keep,
+    intakes, since_s, done_s, by_tier, by_placement, entered_s, batched_s, log, log_times, keep,
 ):  # fmt: skip
     """Run all events, and return the number of calls."""
     queries, tiers, lanes, slots = len(arrival_s), len(batch_size), len(queue), len(free_slots)
@@ -384,17 +408,31 @@ def _simulate(  # type: ignore[no-untyped-def]
             pending -= 1
             u = batch_lane[slot]
             under_way[u] -= 1
+            has_escalated = False
             for j in range(batch_count[slot]):
                 q = batch_of[slot, j]
                 if end_tier[item[q]] == lane_tier[u]:
                     done_s[q] = now
                 else:
                     joined_s[q] = now
+                    if intakes is not None and not has_escalated:
+                        release(intakes, u + 1, now, arrival_s, queue, tail)
+                    has_escalated = True
                     _arrive(u + 1, now, wait_s, tail[u + 1] - head[u + 1] + under_way[u + 1], last_s, alone)
-                    queue[u + 1, tail[u + 1]] = q
-                    tail[u + 1] += 1
+                    if receive(intakes, u + 1, np.int64(q), now, arrival_s):
+                        queue[u + 1, tail[u + 1]] = q
+                        tail[u + 1] += 1
                     if keep:
                         entered_s[q, lane_tier[u] + 1] = now
+            if intakes is not None:
+                t, count, oldest = lane_tier[u], batch_count[slot], batch_of[slot, 0]
+                work = 0.0
+                for j in range(count):
+                    work += batching_work[t, item[batch_of[slot, j]]] if is_sized else 1.0
+                is_saturated = count == batch_size[t] and under_way[u] + 1 == in_flight[t] and head[u] < tail[u]
+                latency_s = now - arrival_s[oldest] - intakes.deferred_s[oldest]
+                end_batch(intakes.gates[u], now, count, work, latency_s, is_saturated)
+                release(intakes, u, now, arrival_s, queue, tail)
             free_slots[free_count] = slot
             free_count += 1
         elif kind == 2:
@@ -406,9 +444,12 @@ def _simulate(  # type: ignore[no-untyped-def]
             q = coming[ready]
             coming[ready] += routers
             u = ready * tiers
+            if intakes is not None:
+                release(intakes, u, now, arrival_s, queue, tail)
             _arrive(u, now, wait_s, tail[u] - head[u] + under_way[u], last_s, alone)
-            queue[u, tail[u]] = q
-            tail[u] += 1
+            if receive(intakes, u, q, now, arrival_s):
+                queue[u, tail[u]] = q
+                tail[u] += 1
             if keep:
                 entered_s[q, 0] = now
 

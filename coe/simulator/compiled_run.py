@@ -3,7 +3,7 @@
 from __future__ import annotations
 
 from collections.abc import Iterator
-from dataclasses import dataclass
+from dataclasses import dataclass, replace
 from functools import cached_property, lru_cache
 
 import numpy as np
@@ -14,9 +14,11 @@ from coe.router.shared_calls import split_call
 from coe.simulator import compiled_engine
 from coe.simulator.arrivals import check_warm_up, stream
 from coe.simulator.compiled_engine import Outcome
+from coe.simulator.compiled_intake import initial_admissions
 from coe.simulator.figures import RunTotals, Simulated, figures, placements_of
 from coe.simulator.network import Network, QueryLoad, as_evaluated, items_of, load_of, network_of
 from coe.types import MISSING_VOTE, FloatArray, IntArray, Plan, Profiles
+from coe.types.causes import QUEUE_FULL, Cause
 from coe.types.records import Answer, BatchRun, NodeSpan, Record
 from coe.types.tables import PredictionTable
 
@@ -48,6 +50,7 @@ def run_compiled(
     item: IntArray | None = None,
     seed: int = 0,
     warm_up_s: float = 0.0,
+    sheds_load: bool = False,
 ) -> CompiledRun:
     """Serve queries that arrive at `arrival_s` (rising seconds from 0) and replay items of `table`: the rows `item` (queries,),
     else random ones.
@@ -56,6 +59,9 @@ def run_compiled(
     reaches their p99. Raises `InvalidInput` for no arrivals, for a warm-up that leaves none, and for members without predictions
     or profiles.
 
+    With `sheds_load`, a full tier defers and rejects queries as the service does. Plans are sized without that, since they must
+    meet their SLO with every query.
+
     >>> project = coe.open(".")
     >>> arrivals = np.arange(0, 10, 0.01)               # 100 queries per second for 10 s
     >>> run = coe.simulate(project.plan(), project.profiles(), project.predictions(), arrivals)
@@ -63,15 +69,24 @@ def run_compiled(
     1000
     """
     load = load_of(plan, table, arrival_s, items_of(table, len(arrival_s), item, seed))
-    return run_compiled_load(plan, profiles, table, load, seed=seed, warm_up_s=warm_up_s)
+    return run_compiled_load(plan, profiles, table, load, seed=seed, warm_up_s=warm_up_s, sheds_load=sheds_load)
 
 
 def run_compiled_load(
-    plan: Plan, profiles: Profiles, table: PredictionTable, load: QueryLoad, *, seed: int = 0, warm_up_s: float = 0.0
+    plan: Plan,
+    profiles: Profiles,
+    table: PredictionTable,
+    load: QueryLoad,
+    *,
+    seed: int = 0,
+    warm_up_s: float = 0.0,
+    sheds_load: bool = False,
 ) -> CompiledRun:
     """As `run_compiled`, for queries whose items are known."""
     check_warm_up(load.arrival_s, warm_up_s)
     network = network_of(plan, profiles, table)
+    if sheds_load:
+        network = replace(network, admissions=initial_admissions(plan))
     jitter = service_jitter(network, seed)
     totals = compiled_engine.run_totals(network, load, jitter, warm_up_s)
     tally = _tally(plan, table, network, load, totals, warm_up_s)
@@ -99,8 +114,9 @@ def _tally(
 ) -> RunTotals:
     counted = load.arrival_s >= warm_up_s
     items = load.item[counted]
-    is_answered = load.routing.answer[items] != MISSING_VOTE
-    duration_s = float(totals.done_s.max()) - warm_up_s
+    is_rejected = np.isnan(totals.done_s[counted])
+    is_answered = (load.routing.answer[items] != MISSING_VOTE) & ~is_rejected
+    duration_s = float(np.nanmax(totals.done_s)) - warm_up_s
     return RunTotals(
         duration_s=duration_s,
         latency_s=np.where(is_answered, (totals.done_s - load.arrival_s)[counted], np.nan),
@@ -114,6 +130,7 @@ def _tally(
         service_s=totals.service_s,
         network_s=totals.items * network.hop_s,
         rented_usd=sum(n.count * n.usd_per_hour for n in plan.nodes) * duration_s / 3600,
+        refused=int(is_rejected.sum()),
         degraded=int((load.routing.degraded[items] & is_answered).sum()),
         replica_s=duration_s * network.replicas.astype(np.float64),
         router_busy_s=len(items) * network.router_query_s + float(totals.calls.sum()) * network.router_call_s,
@@ -124,7 +141,7 @@ def _tally(
 def records_of(plan: Plan, table: PredictionTable, run: CompiledRun) -> Iterator[Record]:
     """The ledger of a run that started at second 0, in the service's form. A query that the last tier cannot answer has failed,
     without a fallback to the earlier tier."""
-    end_s = float(run.outcome.done_s.max())
+    end_s = float(np.nanmax(run.outcome.done_s))
     for node in plan.nodes:
         yield NodeSpan(node.node_type, node.count, node.usd_per_hour, 0.0, end_s)
     placements, calls = placements_of(plan), run.outcome.calls
@@ -146,7 +163,15 @@ def records_of(plan: Plan, table: PredictionTable, run: CompiledRun) -> Iterator
     load = run.load
     routing = as_evaluated(plan, load.routing)
     scores = deciding_scores(plan.cascade, table, routing)
-    for q in np.argsort(run.outcome.done_s, kind="stable"):
+    outcome = run.outcome
+    ended_s = np.fmin(outcome.done_s, outcome.rejected_s) if len(outcome.rejected_s) else outcome.done_s
+    for q in np.argsort(ended_s, kind="stable"):
+        if np.isnan(outcome.done_s[q]):
+            cause = Cause(QUEUE_FULL, str(np.isfinite(outcome.entered_s[q]).sum()))
+            times_s = float(load.arrival_s[q]), float(ended_s[q])
+            yield Answer(f"q{q}", *times_s, -1, MISSING_VOTE, 0.0, True, "refused", cause=cause.code)
+            continue
+
         item = load.item[q]
         failed = routing.answer[item] == MISSING_VOTE
         yield Answer(

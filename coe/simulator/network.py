@@ -18,6 +18,7 @@ from coe.cost.network import within_bandwidth
 from coe.cost.shared_replicas import placement_profile
 from coe.errors import InvalidInput, Problem
 from coe.planner.columns import link_delay_s
+from coe.router.admission import Admission
 from coe.simulator.arrivals import stream
 from coe.simulator.shared_gpus import TimeSlice, assign_gpus
 from coe.types import BoolArray, FloatArray, IntArray, Placement, Plan, Profile, Profiles
@@ -45,6 +46,8 @@ class Network:
 
     gpu: (replicas,), each replica's shared GPU or `NO_GPU`; empty if every replica runs at its share.
     time_slices: (placements, 2), the `TimeSlice` of those on shared GPUs.
+
+    admissions: the initial state of admission in each tier; empty if every query is queued.
     """
 
     batch_size: IntArray
@@ -66,6 +69,7 @@ class Network:
     batching_work: FloatArray = field(default_factory=lambda: np.empty((0, 0)))
     gpu: IntArray = field(default_factory=lambda: np.empty(0, dtype=np.int64))
     time_slices: FloatArray = field(default_factory=lambda: np.empty((0, 0)))
+    admissions: tuple[Admission, ...] = ()
 
     def __post_init__(self) -> None:
         for array in (self.batch_size, self.in_flight, self.at_work, self.replicas):

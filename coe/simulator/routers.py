@@ -68,6 +68,7 @@ class SimulatedRouter:
             routers=plan.router.replicas,
             hedge_after=plan.workload.hedge_after,
             rejects_degraded=plan.workload.rejects_degraded,
+            waits_for_slow_calls=plan.workload.waits_for_slow_calls,
             outages=plan.outages,
             round_trip_s=plan.round_trip_s,
             item_length=None if sizes is None else lambda item: int(sizes.lengths[item[0]]),

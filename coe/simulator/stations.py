@@ -17,6 +17,7 @@ import numpy as np
 
 from coe.cost.capacity import service_s
 from coe.planner.columns import covering_rate
+from coe.router.queries import NoReplica
 from coe.simulator.network import HOP_PART, jitter_sigma, replica_model, service_times, time_slice_of
 from coe.simulator.shared_gpus import SharedGpu, TimeSlice, finish
 from coe.types import IntArray, Placement, Plan, Profiles
@@ -37,7 +38,7 @@ Work = Callable[[IntArray], Sequence[ReplicaWork]]
 """A function from items (rows of the sample) to the parts of a call about them."""
 
 
-class ReplicaLost(Exception):
+class ReplicaLost(NoReplica):
     """The replica was lost during a call."""
 
 

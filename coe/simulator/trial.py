@@ -97,7 +97,14 @@ class Trial:
         """
         options = {"item": item, "seed": seed, "warm_up_s": self.warm_up_s}
         if self._is_compiled:
-            found = compiled.run_compiled(self.plan, self.profiles, self.predictions, arrival_s, **options)  # type: ignore[arg-type]
+            found = compiled.run_compiled(
+                self.plan,
+                self.profiles,
+                self.predictions,
+                arrival_s,
+                sheds_load=True,
+                **options,  # type: ignore[arg-type]
+            )
             records = tuple(compiled.records_of(self.plan, self.predictions, found)) if with_records else ()
             return TrialRun(found.figures, records, engine="compiled")
 

@@ -59,6 +59,8 @@ class Answer(NamedTuple):
     status: ok · fallback · refused · failed · starting (it got no answer during the service's start-up).
 
     without: the voters that were down, separated by commas, if a reduced cascade answered.
+
+    cause: why the query got no answer, or a degraded or late one; see `coe.types.causes`.
     """
 
     query_id: str
@@ -72,6 +74,7 @@ class Answer(NamedTuple):
     agreed: int = 0
     voted: int = 0
     without: str = ""
+    cause: str = ""
 
 
 class Auditing(NamedTuple):

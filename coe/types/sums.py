@@ -137,6 +137,8 @@ class HourSums:
     """The test queries that the first tier admitted, and those that escalated to each later tier."""
     burst_per_s: float | None = None
     """The clients' highest load in a few seconds, beyond chance (`coe.router.bursts`). None up to release 0.9.0."""
+    causes: dict[str, int] = field(default_factory=dict)
+    """The queries with each `Answer.cause`. Empty up to release 0.10.0."""
 
     @property
     def client_requests(self) -> int:
@@ -166,6 +168,7 @@ class HourSums:
         add_counts(self.answered, other.answered)
         add_counts(self.faultless, other.faultless)
         add_counts(self.without, other.without)
+        add_counts(self.causes, other.causes)
         add_counts(self.latency, other.latency)
         add_counts(self.teams, other.teams)
         add_work(self.work, other.work)

@@ -176,6 +176,7 @@ class Workload(ExtendedModel):
             is used, and both are billed. A batch may queue behind another, so values below 2 hedge more than necessary.
             None disables hedging.
         rejects_degraded: Whether a query fails instead of getting an answer that a missing model could have changed.
+        waits_for_slow_calls: Whether queries wait beyond the SLO for the last tier, instead of getting a fallback.
         min_replicas: The minimum number of replicas per model.
         router_node_type: The routers' instance type. Defaults to the CPU instance type that gives the cheapest plan.
         router_replicas: The minimum number of routers, each on its own node; at least two with `survive_node_loss`.
@@ -203,6 +204,7 @@ class Workload(ExtendedModel):
         "is_label_free",
         "payload",
         "rejects_degraded",
+        "waits_for_slow_calls",
         "budget",
         "budget_keeps_limit",
         "http_path",
@@ -224,6 +226,7 @@ class Workload(ExtendedModel):
     batch_wait_s: NotNegative = 0.005
     hedge_after: Annotated[float, Field(ge=1)] | None = None
     rejects_degraded: bool = False
+    waits_for_slow_calls: bool = False
     min_replicas: PositiveCount = 1
     router_node_type: Name | None = None
     router_replicas: PositiveCount = 1

@@ -354,5 +354,5 @@ class TestTwoSites:
     def test_service_recovers_by_itself_after_five_minutes_without_its_link(self, survive) -> None:
         outcome = survive(_cut_the_link)
         assert outcome.degraded > 0
-        assert outcome.failed.total() < 0.01 * outcome.queries
+        assert outcome.failed.total() == 0
         assert outcome.recovery_s < outcome.fault_s

@@ -31,6 +31,7 @@ RELEASED = {
         "models.*.extract": "label",
         "service.scaling.max_replicas": None,
         "service.scaling.rent_beyond_plan": True,
+        "service.slow_calls": "wait",
         "service.strict_uploads": True,
         "service.shared_pin": True,
         "service.ledger.history_days": 90,

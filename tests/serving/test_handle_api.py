@@ -209,7 +209,9 @@ def test_unanswered_items_raise_with_the_answers():
     with pytest.raises(NotAnswered) as raised:
         endpoints.call([{"id": "a", "input": item(0)}])
 
-    assert raised.value.answers == [{"id": "a", "error": "no model answered"}]
+    (answer,) = raised.value.answers
+    assert answer.pop("detail").startswith("Cause: large raised")
+    assert answer == {"id": "a", "error": "no model answered", "cause": "model_failed:large"}
 
 
 def test_token_is_required_and_names_the_team(tmp_path, caplog):

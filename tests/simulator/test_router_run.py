@@ -18,7 +18,7 @@ from coe.ledger import encoded
 from coe.report.summarise import summarise
 from coe.router.capacity import TierCapacity
 from coe.simulator.arrivals import poisson, stream
-from coe.simulator.compiled_run import run_compiled
+from coe.simulator.compiled_run import records_of, run_compiled
 from coe.simulator.network import network_of
 from coe.simulator.router_run import RouterRun, run_routers
 from coe.types import (
@@ -128,12 +128,31 @@ def test_where_nothing_can_be_decided_early_both_engines_give_the_same_times(
     plan = with_routers(planned(ROW, profiles=profiles, batch_wait_s=float(rng.uniform(0.001, 0.01))), 1 + seed % 3)
     came = arrivals(float(rng.uniform(40.0, 100.0)), seed=seed)
     ours = run_routers(plan, profiles, SAMPLE, came)
-    compiled = run_compiled(plan, profiles, SAMPLE, came)
+    compiled = run_compiled(plan, profiles, SAMPLE, came, sheds_load=True)
     np.testing.assert_allclose(ours.latency_s, compiled.outcome.done_s - came, rtol=1e-6)
     assert ours.figures.usd_per_1k_usage == pytest.approx(compiled.figures.usd_per_1k_usage, rel=1e-9)
     assert ours.figures.router_busy == pytest.approx(compiled.figures.router_busy, rel=1e-6)
     for one, other in zip(ours.figures.tiers, compiled.figures.tiers, strict=True):
         assert dataclasses.astuple(one) == pytest.approx(dataclasses.astuple(other), rel=1e-6)
+
+
+@pytest.mark.parametrize("routers", [1, 2])
+def test_both_engines_defer_and_reject_the_same_queries(routers: int) -> None:
+    profiles = incommensurable(exact(PROFILES))
+    plan = with_routers(planned(ROW, profiles=profiles, waits_for_slow_calls=True), routers)
+    overload, burst = arrivals(400.0, 4.0), 9 + arrivals(2000.0, 0.1)
+    came = np.sort(np.concatenate([arrivals(30.0, seed=1), overload, burst]))
+
+    ours = run_routers(plan, profiles, SAMPLE, came)
+    compiled = run_compiled(plan, profiles, SAMPLE, came, sheds_load=True)
+
+    np.testing.assert_allclose(ours.latency_s, compiled.outcome.done_s - came, rtol=1e-6)
+    assert ours.figures.refused == compiled.figures.refused > 0.1
+    assert not np.isnan(ours.latency_s[came > 9]).any()
+
+    ledgers = (ours.records, records_of(plan, SAMPLE, compiled))
+    causes = [{r.query_id: r.cause for r in ledger if isinstance(r, Answer) and r.status != "ok"} for ledger in ledgers]
+    assert causes[0] == causes[1]
 
 
 def test_a_router_that_is_too_slow_for_its_load_makes_answers_late_in_both_engines() -> None:

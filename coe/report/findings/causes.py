@@ -11,6 +11,7 @@ from coe.errors import Command
 from coe.report import formatting
 from coe.report.types import MeasuredSpeed
 from coe.types.base import significant
+from coe.types.causes import MODEL_MISSING, MODEL_SLOW, QUEUE_FULL, main_cause
 
 TOLERATED_LOAD = 1.1
 """The multiple of the planned load above which the load is the likely cause."""
@@ -75,6 +76,7 @@ def likely_cause(
     pending: Mapping[str, int] | None = None,
     is_autoscaled: bool = False,
     speeds: Iterable[MeasuredSpeed] = (),
+    recorded: Mapping[str, int] | None = None,
 ) -> str:
     """Return two sentences: the likely cause, and the next step.
 
@@ -86,6 +88,7 @@ def likely_cause(
         pending: The replicas that wait for a node, by deployment.
         is_autoscaled: Whether nodes follow the load.
         speeds: The measured speeds. They replace the mean times, which mix batch sizes and include failed calls.
+        recorded: The queries by the cause that the router recorded. The figures add detail to some of those causes.
     """
     measured = {(speed.member, speed.node_type): speed for speed in speeds}
     rows = tuple(_with_speed(row, measured.get((row.member, row.node_type))) for row in calls)
@@ -96,6 +99,11 @@ def likely_cause(
         why = f"{broken.member} on {broken.node_type} raised {broken.raised}"
         return _advice(why, f"fix the model, then run {Command('up')}")
 
+    cause = main_cause(recorded or {})
+    is_for_lack_of_nodes = cause is not None and cause.kind == MODEL_MISSING and pending
+    if cause is not None and cause.kind not in (QUEUE_FULL, MODEL_SLOW) and not is_for_lack_of_nodes:
+        return _advice(cause.description, cause.remedy)
+
     slowest = max((row.slowdown for row in rows if _is_slow(row, rows)), default=1.0)
     if arriving_per_s > max(TOLERATED_LOAD, slowest) * planned_per_s:
         why = f"the load is {significant(arriving_per_s)} queries/s (planned for {significant(planned_per_s)})"
@@ -105,6 +113,19 @@ def likely_cause(
         waiting = ", ".join(f"{replicas} x {deployment}" for deployment, replicas in pending.items())
         return _advice(f"replicas are waiting for a node ({waiting})", "ray status")
 
+    if cause is not None and cause.kind == MODEL_SLOW:
+        slow = [row for row in rows if row.member == cause.subject and row.slowdown > TOLERATED_WORK]
+        return _slow_model(slow[0]) if slow else _advice(cause.description, cause.remedy)
+    if cause is not None and not is_autoscaled:
+        return _bottleneck(rows, tiers) or _advice(cause.description, cause.remedy)
+
+    return _inferred_cause(rows, lossy, tiers, is_autoscaled=is_autoscaled)
+
+
+def _inferred_cause(
+    rows: Sequence[CallsSeen], lossy: Sequence[CallsSeen], tiers: Sequence[TierSeen], *, is_autoscaled: bool
+) -> str:
+    """Return the advice that the calls alone suggest. `lossy` has the rows with lost calls, the worst first."""
     # A failure is a fault. A missing vote escalates its query, so it also explains the load on later tiers.
     last_tier = len(tiers) - 1
     for row in lossy:

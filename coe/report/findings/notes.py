@@ -15,6 +15,7 @@ from coe.report.sums.usage import Usage
 from coe.report.types import CallRow, Latency, NodeRow, ServedQueries, TimeWindow
 from coe.types import Plan
 from coe.types.base import significant
+from coe.types.causes import losses
 from coe.types.hardware import is_dated
 from coe.types.records import Bench
 from coe.types.sums import ACCURACY
@@ -95,6 +96,9 @@ def _query_notes(served: ServedQueries) -> Iterable[str]:
             f"{served.degraded} answers were degraded (a vote was missing, or the models disagreed and the next tier "
             "was late); the certificate does not cover them."
         )
+
+    for cause, queries in losses(served.causes or {}).items():
+        yield f"{queries} of the failed or degraded queries: {cause.description}. Next: {cause.remedy}."
 
     for voters, answers in (served.without or {}).items():
         yield f"{answers} answers came from the cascade that is certified without {voters}, which was down."

@@ -115,5 +115,11 @@ def _likely_cause(report: Report) -> str:
     arriving_per_s = served.rate_per_s * served.requests / max(1, served.answered)
     is_autoscaled = report.timeline is not None
     return likely_cause(
-        arriving_per_s, served.planned_rate_per_s, calls, tiers=tiers, is_autoscaled=is_autoscaled, speeds=report.speeds
+        arriving_per_s,
+        served.planned_rate_per_s,
+        calls,
+        tiers=tiers,
+        is_autoscaled=is_autoscaled,
+        speeds=report.speeds,
+        recorded=served.causes,
     )

@@ -16,6 +16,7 @@ from coe.report.sums.activity import MINUTE_S
 from coe.report.sums.audits import Audited
 from coe.report.sums.running_totals import RunningTotals, Sums
 from coe.types.base import significant
+from coe.types.causes import losses
 from coe.types.sums import HOUR_S
 
 MIN_REQUESTS = 100
@@ -187,7 +188,7 @@ def _cause(running: RunningTotals, view: LiveView, raised: Mapping[str, str], pe
     tiers = [TierSeen(tier.answers - tier.fallback, plan.stats.reach[tier.tier]) for tier in window.tiers]
 
     arriving_per_s = max(w.requests / w.seconds if w.seconds else 0.0 for w in (hour, minute))
-    return likely_cause(
+    advice = likely_cause(
         arriving_per_s * running.routers,
         plan.workload.rate_per_s,
         calls,
@@ -195,4 +196,12 @@ def _cause(running: RunningTotals, view: LiveView, raised: Mapping[str, str], pe
         pending=pending if is_ongoing else None,
         is_autoscaled=is_autoscaled(plan),
         speeds=speed_rows(measure_speeds(plan, sums.calls, running.facts.simulated)),
+        recorded=sums.causes,
     )
+
+    counts = losses(sums.causes)
+    if all(cause.description in advice for cause in counts):
+        return advice
+
+    recorded = "; ".join(f"{cause.description} ({queries:,})" for cause, queries in counts.items())
+    return f"Recorded: {recorded}. {advice}"

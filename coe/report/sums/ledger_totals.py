@@ -282,6 +282,8 @@ class _Collector:
         is_answered = answer.answer != MISSING_VOTE
         self._audits.add(answer)
         self._activity.add_queries(answer.done_s, 1, is_answered)
+        if answer.cause:
+            self._totals.causes[answer.cause] += 1
 
         if self._bench is not None:
             self._received.add(answer)

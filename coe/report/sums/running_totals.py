@@ -71,6 +71,7 @@ class Sums(Totals):
 
         self.add_queries(is_answered, tiers, is_degraded)
         self.without.update(filter(None, columns["without"]))
+        self.causes.update(filter(None, columns["cause"]))
         self.end_s = max(self.end_s, float(done_s.max()))
 
         for tier, sketch in enumerate(self.latency):

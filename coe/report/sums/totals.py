@@ -126,6 +126,7 @@ class Totals:
         starting: Those of the service's start-up, which no other figure includes.
         degraded: The answers that lacked a vote.
         without: The answers of each reduced cascade, by its absent voters.
+        causes: The queries with each `Answer.cause`.
         test_requests: The queries of test traffic. Only hourly sums know them.
         test_reach: Those that reached each tier.
         calls: The calls, by tier, model and instance type.
@@ -137,9 +138,14 @@ class Totals:
         self.starting = 0
         self.degraded = 0
         self.without: Counter[str] = Counter()
+        self.causes: Counter[str] = Counter()
         self.test_requests = 0
         self.test_reach: Counter[int] = Counter()
         self.calls: dict[CallKey, CallTotals] = defaultdict(CallTotals)
+
+    def __setstate__(self, state: dict[str, object]) -> None:
+        """Restore the sums of another router, which has no causes if it still runs release 0.10.0."""
+        vars(self).update({"causes": Counter(), **state})
 
     @property
     def answers(self) -> int:
@@ -182,6 +188,7 @@ class Totals:
         self.starting += hour.starting
         self.degraded += hour.degraded
         self.without.update(hour.without)
+        self.causes.update(hour.causes)
         self.test_requests += hour.test_requests
         self.test_reach.update(hour.test_reach)
         for tier, count in hour.answered.items():
@@ -196,6 +203,7 @@ class Totals:
         self.starting += other.starting
         self.degraded += other.degraded
         self.without.update(other.without)
+        self.causes.update(other.causes)
         self.test_requests += other.test_requests
         self.test_reach.update(other.test_reach)
         for tier, count in enumerate(other.answered):

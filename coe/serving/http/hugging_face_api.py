@@ -99,7 +99,7 @@ class InputsForm:
     def overloaded(error: Overloaded) -> Response:
         """Return 429 if the queues are full, and 503 while a model starts, as Inference Endpoints do."""
         status, error_type = (503, "Unhealthy") if isinstance(error, ColdStart) else (429, "Overloaded")
-        return JSONResponse(_error(str(error), error_type), status, protocol.retry_after(error.retry_after_s))
+        return JSONResponse(_error(str(error), error_type), status, protocol.rejection_headers(error))
 
 
 def _error(message: str, error_type: str) -> dict[str, str]:

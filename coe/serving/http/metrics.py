@@ -22,6 +22,7 @@ from coe.report.live.types import LiveView, ObservedStartup
 from coe.report.sums.running_totals import RunningTotals
 from coe.serving.http.text_counts import LONG_TEXTS, REJECTED_TEXTS, TRUNCATED_TEXTS
 from coe.serving.pending_alerts import OverdueReplicas
+from coe.types.causes import losses
 from coe.types.shift import SignalKind
 from coe.web.prometheus import Readings, as_text, counter, families, gauge
 
@@ -45,6 +46,9 @@ METRICS = {
         "Queries that got no answer while the models were loading for the first time."
     ),
     "coe_reduced_answers_total": counter("Answers of the cascade that is certified without some voters.", "without"),
+    "coe_lost_answers_total": counter(
+        "Rejected, failed and degraded queries, by cause and by the model or tier that it concerns.", "cause", "subject"
+    ),
     # Tiers
     "coe_tier_arrivals_total": counter("Answered queries that reached a tier.", "tier"),
     "coe_escalations_total": counter("Queries that a tier escalated.", "tier"),
@@ -200,6 +204,7 @@ def _requests(running: RunningTotals, view: LiveView) -> Readings:
         "failed": everything.failed,
     }
     yield "coe_requests_total", by_status
+    yield "coe_lost_answers_total", {tuple(cause): queries for cause, queries in losses(total.causes).items()}
     yield "coe_startup_requests_total", total.starting
     yield "coe_reduced_answers_total", {outage.label: total.without[outage.label] for outage in running.plan.outages}
     yield "coe_request_latency_promise_seconds", view.promised_s

@@ -24,7 +24,7 @@ from coe.serving.http.protocol import (
     asked_timeout_s,
     body_of,
     context_of,
-    retry_after,
+    rejection_headers,
     spent_of,
     status_of,
     wants_details,
@@ -80,7 +80,7 @@ class OpenAIApi:
         except InvalidInput as error:
             return _mistake(error)
         except Overloaded as refusal:
-            return _refused(str(refusal), 503, code="overloaded", headers=retry_after(refusal.retry_after_s))
+            return _refused(str(refusal), 503, code="overloaded", headers=rejection_headers(refusal))
         context.answers = answers
         (answer,) = answers
         headers = answer_headers(answers)
@@ -124,7 +124,7 @@ class OpenAIApi:
         except InvalidInput as error:
             return _mistake(error)
         except Overloaded as error:
-            return _refused(str(error), 503, code="overloaded", headers=retry_after(error.retry_after_s))
+            return _refused(str(error), 503, code="overloaded", headers=rejection_headers(error))
 
         context.answers = answers
         headers = answer_headers(answers)

@@ -367,7 +367,7 @@ def answer_body(names: Iterable[str], answers: Sequence[Answer | Unanswered], cl
 
 def _answer(name: str, answer: Answer | Unanswered, classes: Sequence[str]) -> dict[str, Any]:
     if isinstance(answer, Unanswered):
-        return {"id": name, "error": "no model answered"}
+        return {"id": name, "error": "no model answered", **protocol.cause_fields(answer.cause)}
     body = {
         "id": name,
         "answer": class_name(answer.answer, classes),
@@ -376,6 +376,8 @@ def _answer(name: str, answer: Answer | Unanswered, classes: Sequence[str]) -> d
         "score": answer.score,
         "degraded": answer.degraded,
     }
+    if answer.degraded:
+        body.update(protocol.cause_fields(answer.cause))
     return body | protocol.absent_voters(answer) if answer.without else body
 
 
@@ -429,6 +431,8 @@ class Prediction(protocol.Cost, ScoreFields, LabelFields):
     score: float
     degraded: bool = Field(description="A vote was missing.")
     without: list[str] | None = Field(None, description=protocol.WITHOUT_DESCRIPTION)
+    cause: str | None = Field(None, description=protocol.CAUSE_DESCRIPTION)
+    detail: str | None = Field(None, description=protocol.DETAIL_DESCRIPTION)
     truncated: bool | None = Field(None, description="Present if a model read only a part of the text.")
     probabilities: dict[str, float] | None = Field(
         None, description="Probability of each class, if requested; null if no tier answered as planned."
@@ -443,6 +447,8 @@ class NoPrediction(protocol.Cost):
 
     id: str
     error: str
+    cause: str | None = Field(None, description=protocol.CAUSE_DESCRIPTION)
+    detail: str | None = Field(None, description=protocol.DETAIL_DESCRIPTION)
     truncated: bool | None = None
 
 

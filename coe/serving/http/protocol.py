@@ -29,11 +29,12 @@ from coe.data.integers import as_integers, integer_rule
 from coe.data.records import RecordReader
 from coe.errors import InvalidInput, Problem
 from coe.members.token_limits import LengthGuard
-from coe.router.queries import Answers, LoadTestItems, QueryCost, TooMuchWork, Unanswered
+from coe.router.queries import Answers, LoadTestItems, Overloaded, QueryCost, TooMuchWork, Unanswered
 from coe.serving.http import number_arrays
 from coe.serving.http.large_bodies import BodyParser
 from coe.serving.live_totals import LiveTotals
 from coe.types import Access, Plan, Pool
+from coe.types.causes import Cause
 from coe.types.clients import ClientSettings
 from coe.types.label_sets import label_sets
 from coe.types.pool import Column
@@ -464,6 +465,11 @@ def retry_after(seconds: float) -> dict[str, str]:
     return {"Retry-After": str(max(1, math.ceil(seconds)))}
 
 
+def rejection_headers(error: Overloaded) -> dict[str, str]:
+    """Return the headers of a request that was shed."""
+    return retry_after(error.retry_after_s) | ({"x-coe-cause": error.cause} if error.cause else {})
+
+
 # --- Answers ----------------------------------------------------------------------------------------------------------
 
 
@@ -486,6 +492,15 @@ def absent_voters(answer: Answer) -> dict[str, list[str]]:
     return {"without": answer.without.split(",")} if answer.without else {}
 
 
+CAUSE_DESCRIPTION = "Why the item has no answer or a degraded one, such as `model_hung:large`."
+DETAIL_DESCRIPTION = "The cause in words, with its remedy."
+
+
+def cause_fields(code: str) -> dict[str, str]:
+    """Return the fields that explain a lost or degraded answer."""
+    return {"cause": code, "detail": str(Cause.parse(code))} if code else {}
+
+
 def answer_headers(answers: Sequence[Answer | Unanswered]) -> dict[str, str]:
     """The highest tier that answered an item of a request, and the number of items that lacked a vote or an answer.
 
@@ -499,6 +514,8 @@ def answer_headers(answers: Sequence[Answer | Unanswered]) -> dict[str, str]:
         headers["x-coe-tier"] = str(1 + max([a.tier for a in answered]))
     if without := {name: None for a in answered if a.without for name in a.without.split(",")}:
         headers["x-coe-without"] = ",".join(without)
+    if causes := {a.cause: None for a in answers if a.cause and (isinstance(a, Unanswered) or a.degraded)}:
+        headers["x-coe-cause"] = ",".join(causes)
     if counted := [a for a in answered if a.voted]:
         least = counted[0] if len(counted) == 1 else min(counted, key=lambda a: a.agreed / a.voted)
         headers["x-coe-votes"] = f"{least.agreed}/{least.voted}"

@@ -13,7 +13,7 @@ from starlette.responses import JSONResponse, Response
 from coe.errors import InvalidInput
 from coe.router.queries import Answers, Overloaded, Unanswered
 from coe.serving.http.large_bodies import LARGE_BYTES
-from coe.serving.http.protocol import Service, answer_headers, body_of, context_of, retry_after
+from coe.serving.http.protocol import Service, answer_headers, body_of, context_of, rejection_headers
 from coe.serving.http.truncation import ask_within_limits
 from coe.types.records import Answer
 
@@ -98,7 +98,7 @@ async def _parse_body(form: Form[Q], body: bytes, service: Service) -> Q:
 
 def overloaded(error: Overloaded) -> Response:
     """The response where the queues are full."""
-    return JSONResponse({"error": str(error)}, status_code=503, headers=retry_after(error.retry_after_s))
+    return JSONResponse({"error": str(error)}, status_code=503, headers=rejection_headers(error))
 
 
 def answer_lines(answers: Sequence[Answer | Unanswered]) -> str:
@@ -106,7 +106,7 @@ def answer_lines(answers: Sequence[Answer | Unanswered]) -> str:
     if isinstance(answers, Answers) and len(answers.spent) == 1 and answers.version:
         answer, spent = answers[0], answers.spent[0]
         is_ordinary = not (spent.calls_in_flight or spent.unpriced or spent.is_truncated)
-        if isinstance(answer, Answer) and answer.voted and is_ordinary and not answer.without:
+        if isinstance(answer, Answer) and answer.voted and is_ordinary and not (answer.without or answer.cause):
             return (
                 f"x-coe-degraded: {answer.degraded:d}\r\nx-coe-tier: {answer.tier + 1}\r\n"
                 f"x-coe-votes: {answer.agreed}/{answer.voted}\r\nx-coe-cost-usd: {spent.usd:.12f}\r\n"

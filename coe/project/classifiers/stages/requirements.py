@@ -76,6 +76,7 @@ class Requirements:
             "router_s_per_query": file.service.router_time,
             "http_path": capabilities.http_path(),
             "rejects_degraded": file.service.degraded == "reject",
+            "waits_for_slow_calls": file.service.slow_calls == "wait",
             "mistake_usd": self._error_costs_usd(),
         }
         if load is not None:

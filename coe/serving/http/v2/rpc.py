@@ -24,7 +24,7 @@ from coe.serving.http.protocol import (
     asked_timeout_s,
     check_bytes,
     refused,
-    retry_after,
+    rejection_headers,
 )
 from coe.serving.http.truncation import ask_within_limits, truncated_items
 from coe.serving.http.v2 import binary, tensors
@@ -166,7 +166,7 @@ class V2Rpc:
         try:
             answers = await ask_within_limits(self._service, request.items, min(request.timeout_s, header_s), metadata)
         except Overloaded as refusal:
-            raise Failed(503, str(refusal), retry_after(refusal.retry_after_s)) from None
+            raise Failed(503, str(refusal), rejection_headers(refusal)) from None
         context.answers = answers
         if not all(isinstance(answer, Answer) for answer in answers):
             raise Failed(503, tensors.unanswered(answers), answer_headers(answers))

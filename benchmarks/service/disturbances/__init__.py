@@ -1,0 +1,1 @@
+"""The router under bursts, pauses, cold starts, slow models and hangs."""
