@@ -23,9 +23,9 @@ from coe.errors import CoeError, Command, InvalidInput, Problem, command_applica
 from coe.project.folder import ProjectFolder
 from coe.project.layout import SERVICE_INDEX
 from coe.project.ledgers import read_store_index
-from coe.project.on_cluster import last_served
 from coe.project.recognition import Match, Recognizer
 from coe.project.running import running
+from coe.project.served_plan import last_served
 from coe.project.services import (
     Service,
     ServiceIndex,
@@ -125,7 +125,10 @@ def resolve_service(project: ProjectFolder, intent: Intent) -> Identity:
         ray_service=head_node.ray_service(),
     )
     relatives = {other: applications[other] for other, match in matches.items() if match and other != name}
-    identity = Identity(service, ours.get(name), relatives, frozenset(applications) - {name})
+    is_strangers = matches.get(name) is Match.FOLDER_NAME and name not in ours
+    others = frozenset(other for other in applications if other != name or is_strangers)
+
+    identity = Identity(service, ours.get(name), relatives, others)
     if has_index:
         return _look_up(project, identity, index, known, intent)
 
@@ -293,7 +296,7 @@ def _look_up(
         service = service.model_copy(update=fields)
 
     project.cache.service = _local_entry(project, service, identity)
-    if entry is not None and entry.application == service.application and entry.cluster == service.cluster:
+    if entry is not None and (entry.application, entry.cluster) == (service.application, service.cluster):
         if identity.served is not None or intent.action != "deploy":
             _write_local_entry(project, project.cache.service)
     elif identity.served is not None:
@@ -312,7 +315,7 @@ def _find_on_head(identity: Identity, known: list[Service], intent: Intent) -> S
         entries = [entry for entry in stopped if not entry.is_additional]
 
     entries = narrow(entries, lambda e: e.cluster == service.cluster, lambda e: e.application == service.application)
-    return entries[0] if entries else None
+    return max(entries, key=lambda entry: entry.deployed_s, default=None)
 
 
 def _find_predecessor(project: ProjectFolder, service: Service, identity: Identity, intent: Intent) -> Service | None:

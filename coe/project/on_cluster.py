@@ -26,6 +26,8 @@ from coe.project.layout import SERVICES
 from coe.project.ledgers import read_store_index
 from coe.project.retention import expire_samples
 from coe.project.running import running
+from coe.project.served_plan import SERVED as SERVED
+from coe.project.served_plan import last_served as last_served
 from coe.project.services import add_to_index, on_nodes, read_index
 from coe.storage import files
 from coe.storage.permissions import private_folder, private_mode
@@ -37,7 +39,6 @@ if TYPE_CHECKING:
 
 log = logging.getLogger("coe")
 
-SERVED = "served-plan.yaml"
 PAST = "served"
 """The folder of every plan that was ever served: ledgers name theirs."""
 LEDGER = "ledger"
@@ -126,14 +127,6 @@ def remember(cache: ProjectCache, plan: Plan) -> None:
     private_folder(cache.path(PAST))
     files.write(cache.path(SERVED), plan)
     files.write(cache.path(f"{PAST}/{plan.fingerprint()}.yaml"), plan)
-
-
-def last_served(cache: ProjectCache) -> Plan | None:
-    """The plan that was served last; None where there is none, or its file cannot be read."""
-    try:
-        return files.read(cache.path(SERVED), Plan)
-    except (InvalidInput, OSError):
-        return None
 
 
 def update_command(project: ProjectFolder) -> Command:

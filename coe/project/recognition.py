@@ -18,8 +18,8 @@ from coe.members.remote import is_uri
 from coe.project.deployed_files import has_file_record
 from coe.project.file import FILE, read_project
 from coe.project.folder import ProjectFolder
-from coe.project.on_cluster import last_served
 from coe.project.running import running
+from coe.project.served_plan import last_served
 from coe.project.services import read_index
 from coe.types import Member, Plan, Pool
 

@@ -65,6 +65,11 @@ class Service(FrozenModel):
         """Whether a command without `--name` may have chosen its name."""
         return is_default_name(self.application, self.project)
 
+    @property
+    def record_folder(self) -> str:
+        """The folder with its record and lock, given the head node's entry."""
+        return on_nodes(self.project, self.subfolder, "record")
+
     def is_at(self, address: str | None) -> bool:
         """Return whether an address is that of its cluster."""
         return bool(address) and address in (self.cluster, self.typed_address)

@@ -5,7 +5,7 @@ from __future__ import annotations
 import json
 import logging
 import shlex
-from contextlib import ExitStack
+from contextlib import ExitStack, suppress
 from typing import TYPE_CHECKING
 
 from coe.deploy import local_cluster
@@ -14,12 +14,15 @@ from coe.errors import Command, InvalidInput, Problem, Unavailable, command_appl
 from coe.project.folder import Notify, recall_service
 from coe.project.on_cluster import collect, delete_expired_inputs, follow_environment
 from coe.project.running import STATE, RunningService, running
-from coe.project.stop_requests import locked_ahead, reject_several_clusters
+from coe.project.stop_requests import describe_process, locked_ahead, reject_several_clusters
 
 if TYPE_CHECKING:
     from coe.project.folder import ProjectFolder
 
 log = logging.getLogger("coe")
+
+LOCK_TIMEOUT_S = 30.0
+"""The time to wait for the service's lock. A round, or an update by an older release, does not give way."""
 
 
 def down(project: ProjectFolder, address: str | None = None, notify: Notify = lambda _: None) -> bool:
@@ -69,6 +72,7 @@ def _stop_application(project: ProjectFolder, address: str, notify: Notify) -> b
     """Let a service finish its queries and close its ledger, and return whether it was running."""
     from coe.deploy import applications  # imports Ray
     from coe.deploy.connection import connected
+    from coe.deploy.head_folder import head_folder
     from coe.project.identity import Intent, resolve_service
 
     with connected(address), ExitStack() as stack:
@@ -85,10 +89,10 @@ def _stop_application(project: ProjectFolder, address: str, notify: Notify) -> b
         if served is not None:
             notify(f"stopping the {identity.describe(served.route_prefix)}")
 
-        if service.id:
-            from coe.project.classifiers.service_record import without_update
-
-            stack.enter_context(without_update(service, "coe down", notify))
+        if service.id:  # An update from another clone would start the application again.
+            head = stack.enter_context(head_folder(service.record_folder))
+            with suppress(OSError):  # a read-only disk
+                head.lock(describe_process("coe down"), notify, ends_update=True, timeout_s=LOCK_TIMEOUT_S)
             collect(project, address=address)
 
         has_stopped = served is not None and applications.end(service.application)

@@ -53,7 +53,7 @@ def test_a_command_names_its_service_first_and_prices_a_second_fleet(shop, clust
     said = up(shop, "--name", "staging").stderr
     assert f"starting the application staging at /staging on the cluster {ADDRESS}" in said
     assert f"a second fleet, for about {dollars(monthly(cluster.plan).usd)} a month" in said
-    assert "coe up --rollback --name staging" in cluster.serve_run(with_notes(shop, "new"), name="staging")
+    assert "--rollback --name staging" in cluster.serve_run(with_notes(shop, "new"), name="staging")
 
     (release,) = read_history(coe.open(shop).cache, is_local=False).releases
     assert (release.application, release.cluster) == ("shop", ADDRESS)

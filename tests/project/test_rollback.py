@@ -261,7 +261,7 @@ def test_a_release_without_its_files_is_refused_and_nothing_changes(shop, cluste
     release_notes(shop, "second")
     release_notes(shop, "third")
     damage(next(path for path in (shop / ".coe/releases/files").iterdir() if path.read_text() == "second"))
-    damage(next(path for path in (cluster.head / "shop").iterdir() if path.read_text() == "second"))
+    damage(next(path for path in (cluster.head / "shop/record").iterdir() if path.read_text() == "second"))
 
     refusal = attempt(shop, "up", "--rollback")
 

@@ -36,6 +36,7 @@ PUBLIC_MODULES = {
 DOCUMENTED_SETTINGS = re.compile(
     r"RAY_(ADDRESS|AUTH_\w*|REDIS_ADDRESS|RUNTIME_ENV_IGNORE_GITIGNORE|TMPDIR|USAGE_STATS_ENABLED|USE_TLS)"
     r"|RAY_SERVE_(HAPROXY_BINARY_PATH|USE_GRPC_BY_DEFAULT)"
+    r"|RAY_CLUSTER_NAME(SPACE)?"  # KubeRay sets these in every pod
 )
 STANDARD_LIBRARY = {"_asdict", "_exit", "_fields", "_replace"}
 PRIVATE_OBJECTS = {"GcsClient", "get_serve_client", "internal_kv_get_gcs_client", "serve_controller"}

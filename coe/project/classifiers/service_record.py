@@ -47,8 +47,6 @@ if TYPE_CHECKING:
 log = logging.getLogger("coe")
 
 DOCUMENT = "record.json"
-STOP_TIMEOUT_S = 30.0
-"""The time for which `coe down` waits for the service's lock. A round or an older release keeps it."""
 MAX_SHARED_BYTES = 500 * 2**20
 """The size of one release's files on the head node. Larger ones stay with the clone that deployed them."""
 
@@ -102,7 +100,7 @@ class SharedRecord:
             with self._tolerating("read on the head node"):
                 content = io.BytesIO()
                 self._head.download(DOCUMENT, content)
-                self._on_head = _parse(content.getvalue(), f"{record_folder(self.identity.service)}/{DOCUMENT}")
+                self._on_head = _parse(content.getvalue(), f"{self.identity.service.record_folder}/{DOCUMENT}")
 
         if self._store is not None:
             with self._tolerating(f"read in {self._store}"):
@@ -278,11 +276,6 @@ def is_record_open(project: ProjectFolder) -> bool:
     return project.folder.resolve() in _open_records
 
 
-def record_folder(service: Service) -> str:
-    """Return the record's folder on the head node."""
-    return on_nodes(service.project, service.subfolder, "record")
-
-
 @contextmanager
 def locked_record(
     project: ProjectFolder,
@@ -350,28 +343,19 @@ def shared_record(
 
 
 @contextmanager
-def without_update(service: Service, purpose: str, notify: Notify) -> Iterator[None]:
-    """End a service's waiting update, which would start it again, and keep others from beginning."""
-    with _open_head(service) as head:
-        with suppress(OSError):  # a read-only disk
-            head.lock(describe_process(purpose), notify, ends_update=True, timeout_s=STOP_TIMEOUT_S)
-        yield
-
-
-@contextmanager
 def _locked_head(
     resolve: Callable[[], Identity], lock: Callable[[HeadFolder], bool], *, waits: bool
 ) -> Iterator[tuple[Identity, HeadFolder, bool]]:
     """Yield a service, its folder on the head node, and the result of `lock`."""
     identity = resolve()
     while True:
-        folder = record_folder(identity.service)
+        folder = identity.service.record_folder
         with _open_head(identity.service) as head:
             is_writer = lock(head)
             if waits and identity.served is None:  # the previous holder may have started this service, or another
                 identity = resolve()
 
-            if record_folder(identity.service) == folder:
+            if identity.service.record_folder == folder:
                 yield identity, head, is_writer
                 return
 
@@ -395,7 +379,7 @@ def _service_address(project: ProjectFolder) -> str | None:
 def _open_head(service: Service) -> Iterator[HeadFolder]:
     from coe.deploy.head_folder import head_folder  # imports Ray
 
-    with head_folder(record_folder(service)) as head:
+    with head_folder(service.record_folder) as head:
         yield head
 
 

@@ -1,0 +1,18 @@
+"""The plan that a service last ran, as `.coe` remembers it."""
+
+from __future__ import annotations
+
+from coe.errors import InvalidInput
+from coe.project.cache import ProjectCache
+from coe.storage import files
+from coe.types import Plan
+
+SERVED = "served-plan.yaml"
+
+
+def last_served(cache: ProjectCache) -> Plan | None:
+    """Return that plan, or None if there is none or its file cannot be read."""
+    try:
+        return files.read(cache.path(SERVED), Plan)
+    except (InvalidInput, OSError):
+        return None
