@@ -31,7 +31,7 @@ Key = Literal["history_rows", "input_rows"]
 
 OPTED_OUT_S = -math.inf
 
-_RETENTION_KEYS = "history_rows|history_days|input_rows|input_hours"
+_RETENTION_KEYS = "history_rows|history_days|input_rows|input_hours|^defaults:"
 
 
 class RowSettings(NamedTuple):

@@ -3,7 +3,6 @@
 from __future__ import annotations
 
 import json
-from contextlib import nullcontext
 from pathlib import Path
 from types import SimpleNamespace
 from typing import Any
@@ -92,7 +91,7 @@ def test_benchmark_of_a_previous_plan_is_rejected(tmp_path: Path, monkeypatch: p
     )
     monkeypatch.setattr(bench, "drive", lambda *_, **__: case.bench())
     answered(project, case.plan(), "monday")
-    monkeypatch.setattr(bench, "locked", lambda *_: nullcontext())
+    monkeypatch.setattr(bench, "run_as_reader", lambda _project, _purpose, command: command())
     bench.bench(project, url="http://127.0.0.1:9")
     assert bills.report(project, benched=True).served.answered == 10
     answered(project, case.plan().model_copy(update={"name": "later"}), "tuesday")
