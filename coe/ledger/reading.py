@@ -149,9 +149,10 @@ class LedgerReader:
         simulated = {deployment for entry in facts for deployment in entry.simulated}
         shift = max(filter(None, (entry.shift for entry in facts)), key=lambda status: status.at_s, default=None)
         slowest_batches = dict(sorted(timed for entry in facts for timed in entry.full_batches))
+        device_alerts = tuple(sorted({text for entry in facts for text in entry.device_alerts}))
 
         startup = None if first is None else first.content.facts.startup
-        return RouterFacts(startup, tuple(sorted(simulated)), shift, tuple(slowest_batches.items()))
+        return RouterFacts(startup, tuple(sorted(simulated)), shift, tuple(slowest_batches.items()), device_alerts)
 
     @property
     def has_records(self) -> bool:

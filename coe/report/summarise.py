@@ -189,7 +189,7 @@ def _assemble(
         plan=plan.name,
         plan_fingerprint=plan.fingerprint(),
         window=usage.window,
-        verdict=(*sentences, *shadow_findings(plan, usage, quality.audits)),
+        verdict=(*sentences, *usage.facts.device_alerts, *shadow_findings(plan, usage, quality.audits)),
         summary=served_summary(plan, usage, bill, comparison, speeds, quality),
         served=served,
         # The bill

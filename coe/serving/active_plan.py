@@ -182,6 +182,7 @@ class ActivePlan:
     def _open_recorder(self) -> Recorder:
         ledger = open_ledger(self.plan, self._settings.ledger_dir, self._settings.ledger, self._clock)
         recorder = Recorder(self.plan, ledger, self._clock, self.totals.record)
+        recorder.note_sizes(self._cluster.initial_nodes)
         if self.plan.router.shares_node:
             recorder.note_router_nodes([self._cluster.node_id], self._cluster.head)
         return recorder
@@ -462,6 +463,7 @@ class ActivePlan:
             self._core.diagnosis.on_timer(self._clock(), loop.time() - due_s)
 
             self._note_startup()
+            self._note_device_alerts()
             self._check_for_shift()
             self._repeat_audit_settings()
             self._recorder.flush()
@@ -494,6 +496,13 @@ class ActivePlan:
         if not self._startup.is_past:
             self._startup.update()
             self._store_facts(replace(self.totals.running.facts, startup=self._startup.period))
+
+    def _note_device_alerts(self) -> None:
+        """Store the alerts on replicas' GPUs, which concern the bill even after the replicas have stopped."""
+        facts = self.totals.running.facts
+        texts = {alert.text for alert in self.totals.self_check_alerts() if alert.kind == "device"}
+        if not texts.issubset(facts.device_alerts):
+            self._store_facts(replace(facts, device_alerts=tuple(sorted(texts.union(facts.device_alerts)))))
 
     def _check_for_shift(self) -> None:
         """Pass the first tier's latest decisions to the shift alert, and log and store any change of its state."""

@@ -186,12 +186,14 @@ class RouterFacts:
         simulated: The deployments whose replicas only imitate their device.
         shift: The state of the shift alert; None if the plan has none.
         full_batches: The deployments whose replicas have timed full batches, each with the median result.
+        device_alerts: The alerts of all replicas that have started on another GPU than planned.
     """
 
     startup: Period | None = None
     simulated: tuple[str, ...] = ()
     shift: ShiftStatus | None = None
     full_batches: tuple[tuple[str, TimedBatch], ...] = ()
+    device_alerts: tuple[str, ...] = ()
 
 
 @dataclass(frozen=True)

@@ -99,7 +99,8 @@ def test_two_pods_cost_one_machine_with_one_disk(project_on, form, label):
     assert plan.node_counts == {"g2-standard-24-1gpu": 2}
     assert round(730 * plan.cost.usd_per_hour_allocation) == 1461
     assert plan.charges_usd(plan.node_counts) == pytest.approx(machine.charges_usd_per_hour)
-    assert plan.baseline.cost.usd_per_hour_allocation <= machine.usd_per_hour
+    assert plan.baseline.cost.usd_per_hour_allocation == pytest.approx(machine.usd_per_hour / 2)
+    assert plan.saving_steps
 
 
 @FORMS

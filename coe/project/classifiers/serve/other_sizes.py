@@ -53,7 +53,7 @@ def plan_on_pods(plans: Plans, plan: Plan, offers: Sequence[Offer]) -> Plan:
     machines = {offer.node_type: offer for offer in (*plans.prices.offers, *plan.offers)}
     replaced = {offer: [machines[offer.machine_type]] for offer in offers}
 
-    request = _request_on(plans, plan, offers, replaced)
+    request = replace(_request_on(plans, plan, offers, replaced), has_reasons=True, has_details=False)
     kept = {field: getattr(plan, field) for field in ("answer_profile", "tried", "observations")}
     fitted = schedule(request).model_copy(update=kept)
 

@@ -36,5 +36,9 @@ def _solve(cache: ProjectCache, served: Plan, usage: Usage, load_per_s: float) -
     with suppress(CoeError, ValidationError):  # The report then says that its baseline is an estimate.
         if cache.recorded_inputs(BASELINE_FILE).get("baseline") == digest(baseline_key(served)):
             inputs = BaselineInputs.model_validate_json(files.read_text(cache.path(BASELINE_FILE)))
-            return solve_baseline(inputs, served, usage, load_per_s)
+
+            # If the deployment has moved the plan to pods, a baseline on whole machines would overstate the saving.
+            pod_types = {offer.node_type for offer in served.offers if offer.machine_share < 1}
+            if pod_types <= {offer.node_type for offer in inputs.prices.offers}:
+                return solve_baseline(inputs, served, usage, load_per_s)
     return None
