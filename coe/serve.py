@@ -163,7 +163,7 @@ def _intent_of(command: RunCommand) -> Intent:
         address=command.address or default_address(),
         route_prefix=command.route_prefix,
         is_serve_run=True,
-        may_rename=True,
+        is_builder=True,
         is_temporary=(command.address or default_address()) in (None, "local"),
     )
 

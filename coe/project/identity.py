@@ -50,9 +50,9 @@ class Intent:
         command_for: Returns its command line for the application of a given name.
         address: The cluster's address as it was given.
         route_prefix: The prefix that a flag asks for.
-        is_serve_run: Whether it takes a free name and route for a new application. A copy of a folder then runs beside
-            the original.
-        may_rename: Whether a new name continues the project's only service, if that has been stopped.
+        is_serve_run: Whether it takes a free name and route for a new application.
+        is_builder: Whether it deploys through Ray Serve's own commands or API. A copy of a folder then runs beside the
+            original, and a new name continues the project's only service if that has been stopped.
         is_temporary: Whether the cluster ends with this process.
         read_pool: See `Recognizer`.
     """
@@ -62,7 +62,7 @@ class Intent:
     address: str | None = None
     route_prefix: str | None = None
     is_serve_run: bool = False
-    may_rename: bool = False
+    is_builder: bool = False
     is_temporary: bool = False
     read_pool: Callable[[], Pool] | None = None
 
@@ -206,11 +206,17 @@ def _accept(
 
     if (name := command_application.get()) is not None and matches.get(name):
         return [name]
-    if matching(Match.SAME) or intent.is_serve_run:
-        return matching(Match.SAME)
+
+    # Of two applications with default names, each is the first service of its own project.
+    same = matching(Match.SAME)
+    has_first = any(is_default_name(name, project.name) for name in same)
+    same += [name for name in matching(Match.VERSION) if not (has_first and is_default_name(name, project.name))]
+    if same:
+        return same
 
     route = stated_route(project)
-    copies = [name for name in matching(Match.COPY) if route in (None, applications[name].route_prefix)]
+    candidates = [] if intent.is_builder else matching(Match.COPY)
+    copies = [name for name in candidates if route in (None, applications[name].route_prefix)]
     return copies or (matching(Match.FOLDER_NAME) if intent.action == "read" else [])
 
 
@@ -310,7 +316,7 @@ def _find_on_head(identity: Identity, known: list[Service], intent: Intent) -> S
     entries = [entry for entry in stopped if entry.is_named_like(service.application)]
 
     # A project's only service keeps its history if Serve's commands or a config file give it another name.
-    is_renamed = identity.served is not None or intent.may_rename
+    is_renamed = identity.served is not None or intent.is_builder
     if not entries and is_renamed and len(known) == 1:
         entries = [entry for entry in stopped if not entry.is_additional]
 

@@ -35,7 +35,9 @@ class Match(IntEnum):
     """It has only the folder's name."""
     COPY = 2
     """It has one of the project's own models, but comes from a folder of another name."""
-    SAME = 3
+    VERSION = 3
+    """It has the folder's name, and other versions of the project's models."""
+    SAME = 4
 
 
 class Recognizer:
@@ -71,8 +73,12 @@ class Recognizer:
 
         if self._has_deployed(application, served.plan):
             return Match.SAME if has_name or not self._is_copy_of(served.plan["name"]) else Match.COPY
+        if has_name and self._shares_model(served.plan["pool"]):
+            return Match.SAME
         if has_name:
-            return Match.SAME if self._is_version_of(served.plan["pool"]) else Match.FOLDER_NAME
+            return Match.VERSION if self._is_version_of(served.plan["pool"]) else Match.FOLDER_NAME
+        if served.is_bound:  # the projects in one application often share models
+            return Match.NONE
 
         last = last_served(self._project.cache)
         earlier = set() if last is None else _own_models(last.pool.model_dump()["members"])
@@ -99,10 +105,7 @@ class Recognizer:
         return any((path / FILE).exists() and path.resolve() != folder for path in originals or [folder.parent / name])
 
     def _is_version_of(self, pool: Mapping[str, Any]) -> bool:
-        """Return whether the project has one of a pool's models, or a new version of one for the same task."""
-        if self._shares_model(pool):
-            return True
-
+        """Return whether the project has a new version of one of a pool's models, for the same classes."""
         has_model_name = any(member["name"] in self._project.file.models for member in pool["members"])
         if self._pool is None:
             return has_model_name

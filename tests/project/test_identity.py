@@ -136,6 +136,16 @@ def test_another_project_in_a_folder_of_the_same_name_replaces_nothing(shop, clu
     assert (cluster.args, numbers(other)) == (before, [1])
 
 
+def test_two_similar_projects_that_run_side_by_side_each_update_their_own(shop, cluster, clone):
+    other = clone(shop)
+    change_models(other)
+    cluster.serve_run(coe.open(other), name="default")
+    before = cluster.running["shop"]
+
+    assert "updating the running application default" in cluster.serve_run(with_notes(clone(other), "new"))
+    assert cluster.running["shop"] == before
+
+
 def test_serve_run_starts_a_copied_folder_beside_the_original(shop, cluster):
     said = cluster.serve_run(coe.open(shutil.copytree(shop, shop.with_name("trial"))))
 

@@ -73,6 +73,7 @@ def _bind(project: ClassifierProject, *, local: bool | None, wait_for_nodes: boo
         if address is not None:
             with connected(address):
                 packaged, application = _package_for_cluster(project, entrance, intent)
+                prefix = prefix and packaged.target.plan.name + SEPARATOR  # the folder may have been renamed
                 blueprint = (
                     packaged.blueprint if is_replica() else packaged.blueprint.as_bound_update(application, prefix)
                 )

@@ -25,7 +25,7 @@ from coe.deploy.blueprint import Blueprint
 from coe.deploy.cancellation import cancellable
 from coe.deploy.deployment_access import absent_applications, warn_of_absent_applications
 from coe.deploy.served_plans import is_ready_with, wait_for_outcome
-from coe.errors import Unavailable
+from coe.errors import Unavailable, command_application
 from coe.members.checks.self_check import Samples
 from coe.members.code import unload_modules
 from coe.project.classifiers.check.plan_text import plan_summary
@@ -262,7 +262,9 @@ class Deployment:
         self._record_plan()  # scripts read `served-plan.yaml` after `serve deploy`
 
         with _checking(self._entrance, self._notify):
-            self._register()
+            if command_application.get() is not None:  # otherwise, the user's code has yet to name the application
+                self._register()
+
             self._share_release()
             submission = Submission(release=self._release, plan=self._plan.fingerprint())
             write_history(self._project.cache, self._read_history().changed(submission=submission))

@@ -63,7 +63,7 @@ def builder_entrance(project: ProjectFolder, *, is_local: bool, needs_nodes: boo
         command="serve deploy" if is_config else "serve run",
         intent=Intent(
             "deploy" if command_application.get() else "read",
-            may_rename=True,
+            is_builder=True,
             is_temporary=is_local and not is_config and is_own_ray(),
         ),
         is_local=is_local or machines.is_here(project.file.machines),
