@@ -31,6 +31,21 @@ GUIDE = Path(__file__).parents[2] / "docs/replanning.md"
 STAGING = ("--name", "staging")
 
 
+def write_commit(commit: Path, port: int) -> None:
+    """Write the project, with a whole GPU for each replica, so that the services share no GPU."""
+    commit.mkdir()
+    write_project(commit, port)
+
+    settings = yaml.safe_load((commit / "coe.yaml").read_text()) | {"lazy_advice": True}
+    settings["timings"]["recurrent"]["L4"] = settings["timings"]["recurrent"]["T4"]
+    settings["placement"] = {
+        "conv": {"machine": "T4", "share": 1},
+        "recurrent": {"machine": "L4", "share": 1},
+        "large": {"machine": "L4", "share": 1},
+    }
+    (commit / "coe.yaml").write_text(yaml.safe_dump(settings, sort_keys=False))
+
+
 def run_nightly_job(cluster: StockCluster, commit: Path) -> None:
     """Run the guide's crontab line in a new checkout of a commit."""
     (job,) = re.findall(r"^0 3 \* \* \* +(.+)$", GUIDE.read_text(), re.MULTILINE)
@@ -97,17 +112,7 @@ def main() -> None:
     port = free_port()
     with tempfile.TemporaryDirectory() as folder:
         commit = Path(folder, "commit")
-        commit.mkdir()
-        write_project(commit, port)
-
-        settings = yaml.safe_load((commit / "coe.yaml").read_text()) | {"lazy_advice": True}
-        settings["timings"]["recurrent"]["L4"] = settings["timings"]["recurrent"]["T4"]
-        settings["placement"] = {
-            "conv": {"machine": "T4", "share": 1},
-            "recurrent": {"machine": "L4", "share": 1},
-            "large": {"machine": "L4", "share": 1},
-        }
-        (commit / "coe.yaml").write_text(yaml.safe_dump(settings, sort_keys=False))
+        write_commit(commit, port)
 
         with stock_cluster("T4", "T4", *5 * ["L4"], settings=LEAN) as cluster:
             rows = list(operate(cluster, commit, port))

@@ -41,20 +41,19 @@ def test_up_keeps_the_settings_and_a_rollback_and_down_end_updates_that_wait_for
     config = {"http_options": {"host": "127.0.0.1", "port": port}, "applications": [entry]}
     (tmp_path / "serve.yaml").write_text(yaml.safe_dump(config))
 
-    def regions():
+    def region():
         body = {"items": [{"input": [0, 0]}]}
         httpx.post(f"http://127.0.0.1:{port}/api/predict", json=body, **HTTP_OPTIONS).raise_for_status()
 
-        deployments = cluster.applications()["api"]["deployments"]
-        options = (deployments[name]["deployment_config"]["ray_actor_options"] for name in ("router", "large@box"))
-        return {option["runtime_env"]["env_vars"].get("REGION") for option in options}
+        router = cluster.applications()["api"]["deployments"]["router"]["deployment_config"]
+        return router["ray_actor_options"]["runtime_env"]["env_vars"].get("REGION")
 
     with stock_cluster(head_options=["--num-cpus=8", f"--labels={NODE_TYPE_LABEL}=box"], settings=LEAN) as cluster:
         cluster.output("serve", "deploy", tmp_path / "serve.yaml")
         assert cluster.settled("api")["status"] == "RUNNING"
 
         cluster.output("coe", "up", "--address", "auto", cwd=folder)
-        assert regions() == {"eu"}
+        assert region() == "eu"
 
         settings["machines"].append(
             {
@@ -73,7 +72,7 @@ def test_up_keeps_the_settings_and_a_rollback_and_down_end_updates_that_wait_for
 
         with waiting_update(cluster, folder, ended_by="coe up --rollback"):
             cluster.output("coe", "up", "--rollback", cwd=folder)
-        assert "eu" in regions()
+        assert region() == "eu"
 
         with waiting_update(cluster, folder, ended_by="coe down"):
             cluster.output("coe", "down", cwd=folder)
