@@ -53,6 +53,7 @@ def test_the_what_if_has_the_price_of_the_written_line(tmp_path, capsys):
     after = coe.open(write(tmp_path, defaults=2)).plan()
     assert monthly(before).usd < monthly(forecast).usd == monthly(after).usd
     assert records(tmp_path)["looks.yaml"] == stored["looks.yaml"]
+    assert (forecast.workload, forecast.placements) == (after.workload, after.placements)
     assert "monitoring: audits" in text
     assert not any(word in text for word in ("Not priced", "preprocessing", "each_class", "extra_routers"))
 

@@ -166,10 +166,13 @@ class Plans:
         return self.with_automatic_target(request) if is_automatic and UTILIZATION_KEYS.isdisjoint(changes) else request
 
     def _with_defaults(self, number: object) -> Plans:
-        """Return the plans under another table of defaults. The earlier stages keep their settings and results."""
+        """Return the plans under another table of defaults, with the current predictions, timings and guarantee."""
         project = copy(self.project)
         project.file = defaults_change(self.project, number).settings
-        return replace(self, project=project)
+
+        as_certified = copy(project)
+        as_certified.file = project.file.model_copy(update={"promise": self.project.file.promise})
+        return replace(self, project=project, requirements=self.requirements.for_project(as_certified))
 
     def with_automatic_target(self, request: PlanRequest) -> PlanRequest:
         """Return a request whose models, including the baseline's, have the target of `target_utilization: auto`."""
