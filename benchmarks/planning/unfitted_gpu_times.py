@@ -7,6 +7,7 @@ No sustained rate was fitted to these times. `RECURRENT_STEP_S` was fitted to th
 
 from __future__ import annotations
 
+import argparse
 from collections.abc import Iterator
 from functools import partial
 
@@ -136,6 +137,8 @@ def max_q_ratios() -> Ratios:
 
 def main() -> None:
     """Print the errors of each table."""
+    argparse.ArgumentParser(description=__doc__, formatter_class=argparse.RawDescriptionHelpFormatter).parse_args()
+
     rows = [
         {
             "table": name,
