@@ -73,8 +73,9 @@ def test_a_client_deadline_holds_while_the_last_tier_hangs():
     assert max(run.latency_s) <= 1.0 + SLO_S
 
 
-def test_queries_stop_waiting_for_a_model_that_stays_hung():
-    run = serve(planned(), STEADY_S, Disturbance("model pause", "large", 1.0, 60.0))
+@pytest.mark.parametrize("waits", [False, True])
+def test_queries_stop_waiting_for_a_model_that_stays_hung_and_none_is_rejected(waits):
+    run = serve(planned(waits=waits), STEADY_S, Disturbance("model pause", "large", 1.0, 60.0))
 
     assert not any(isinstance(result, Exception) for result in run.results)
     assert max(np.array(run.latency_s)[STEADY_S > 7]) < 2 * SLO_S

@@ -126,7 +126,8 @@ def run_other(checkout: Path, cases: Sequence[Case]) -> list[Counter[str]]:
 
 def is_easy(case: Case) -> bool:
     """Return whether a router that queues everything answers every query in time."""
-    return set(serve(case.plan, case.arrival_s, case.disturbance, queues_everything=True).outcomes) == {"in time"}
+    run = serve(case.plan, case.arrival_s, case.disturbance, queues_everything=True, until_late=True)
+    return set(run.outcomes) == {"in time"}
 
 
 def run_own(case: Case) -> tuple[Counter[str], bool]:

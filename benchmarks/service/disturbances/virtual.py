@@ -120,10 +120,15 @@ def serve(
     *,
     queues_everything: bool = False,
     timeout_s: float = math.inf,
+    until_late: bool = False,
 ) -> Run:
-    """Send a query at each arrival. A router that queues everything is one whose SLO no wait can reach."""
+    """Send a query at each arrival. A router that queues everything is one whose SLO no wait can reach.
+
+    With `until_late`, no further query is sent after the first late answer.
+    """
     served = with_workload(plan, latency_s=1e6) if queues_everything else plan
     rows = np.random.default_rng(0).integers(len(TABLE), size=(len(arrival_s), 1))
+    was_late = asyncio.Event()
 
     async def ask(router: ActivePlan, number: int) -> tuple[Answer | Unanswered | Overloaded, str, float]:
         result: Answer | Unanswered | Overloaded
@@ -135,7 +140,11 @@ def serve(
         latency_s = asyncio.get_running_loop().time() - arrival_s[number]
         if not isinstance(result, Answer) or result.degraded:
             return result, "lost", latency_s
-        return result, "in time" if latency_s <= plan.workload.latency_s else "late", latency_s
+        if latency_s <= plan.workload.latency_s:
+            return result, "in time", latency_s
+
+        was_late.set()
+        return result, "late", latency_s
 
     async def send_all() -> Run:
         loop = asyncio.get_running_loop()
@@ -148,6 +157,8 @@ def serve(
         for number, at_s in enumerate(arrival_s.tolist()):
             await asyncio.sleep(at_s - loop.time())
             requests.append(asyncio.ensure_future(ask(router, number)))
+            if until_late and was_late.is_set():
+                break
 
         results, outcomes, latency_s = zip(*await asyncio.gather(*requests), strict=True)
         await router.close()
