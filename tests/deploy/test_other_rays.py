@@ -8,6 +8,7 @@ import yaml
 import coe
 from coe.cluster import autoscaler
 from coe.cluster.labels import NODE_TYPE_LABEL
+from coe.cluster.nodes import Node
 from coe.cost.capacity import routers_needed
 from coe.deploy import doctor
 from coe.deploy.build import serve_config
@@ -137,7 +138,7 @@ def test_the_doctor_asks_for_a_supervisor_only_behind_a_link(monkeypatch, tmp_pa
         doctor.files, "read", lambda *_: plan.model_copy(update={"offers": offers, "workload": workload})
     )
 
-    entries = ({"Resources": {}, "Labels": {NODE_TYPE_LABEL: o.node_type}, "NodeManagerAddress": ""} for o in offers)
+    entries = (Node(o.node_type, "", {NODE_TYPE_LABEL: o.node_type}, {}) for o in offers)
     findings = doctor._unsupervised_sites(tmp_path, tuple(doctor._node(entry, ({}, environment)) for entry in entries))
 
     assert ["(g5.xlarge)" in finding.text for finding in findings] == [True] * count

@@ -138,7 +138,8 @@ def test_in_a_projects_folder_it_looks_at_the_running_service(
     served = {"status": "RUNNING", "deployments": {"router": {"deployment_config": {"user_config": {"plan": plan}}}}}
     details = {"applications": {tmp_path.name: served}}
     monkeypatch.setattr(applications, "serve_details", lambda: details)
-    monkeypatch.setattr(doctor, "_nodes", lambda: (router,))
+    monkeypatch.setattr(doctor, "read_nodes", tuple)
+    monkeypatch.setattr(doctor, "_nodes", lambda *_: (router,))
     monkeypatch.setattr(doctor, "head", lambda: "")
     monkeypatch.setattr(doctor, "read_autoscaler", lambda: None)
     monkeypatch.setattr(doctor, "pending_deployments", lambda *_: [])

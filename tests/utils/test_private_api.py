@@ -480,6 +480,7 @@ def python_settings():
     paths = [
         *RAY_FOLDER.glob("_private/*constants.py"),
         *RAY_FOLDER.glob("serve/_private/*constants*.py"),
+        RAY_FOLDER / "_private/accelerators/nvidia_gpu.py",
         RAY_FOLDER / "autoscaler/v2/instance_manager/ray_installer.py",
         *RAY_FOLDER.glob("llm/_internal/serve/**/constants.py"),
     ]
