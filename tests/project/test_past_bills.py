@@ -87,7 +87,7 @@ def test_benchmark_of_a_previous_plan_is_rejected(tmp_path: Path, monkeypatch: p
         data=data,
         plan=case.plan,
         stored_predictions=case.table,
-        file=SimpleNamespace(service=ServiceSettings(), prevalence={}),
+        file=SimpleNamespace(name=None, service=ServiceSettings(), prevalence={}),
     )
     monkeypatch.setattr(bench, "drive", lambda *_, **__: case.bench())
     answered(project, case.plan(), "monday")

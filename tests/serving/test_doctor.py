@@ -11,7 +11,7 @@ import pytest
 from coe.cli.main import run
 from coe.cluster.labels import SERVE_ENV
 from coe.cluster.pending import DeploymentState
-from coe.deploy import applications, doctor
+from coe.deploy import applications, doctor, served_plans
 from coe.deploy.doctor import REQUIRED, DoctorReport, NodeReport, _findings_here, _findings_there, examine
 from coe.deploy.pending_replicas import PendingDeployment
 from coe.deploy.service import Rollout
@@ -19,6 +19,7 @@ from coe.project.running import RunningService
 from coe.project.starter import write_starter
 from coe.storage import files
 from coe.utils.release import release_id
+from tests.project.stand_in_cluster import use_head_folder
 from tests.support import plan_case
 
 HERE = {"python": "3.12.1", "ray": "2.60.0", "coe": "1.0"}
@@ -138,6 +139,8 @@ def test_in_a_projects_folder_it_looks_at_the_running_service(
     served = {"status": "RUNNING", "deployments": {"router": {"deployment_config": {"user_config": {"plan": plan}}}}}
     details = {"applications": {tmp_path.name: served}}
     monkeypatch.setattr(applications, "serve_details", lambda: details)
+    monkeypatch.setattr(served_plans, "served_applications", applications.applications)
+    use_head_folder(monkeypatch, tmp_path / ".head", lambda: state.address)
     monkeypatch.setattr(doctor, "read_nodes", tuple)
     monkeypatch.setattr(doctor, "_nodes", lambda *_: (router,))
     monkeypatch.setattr(doctor, "head", lambda: "")
