@@ -1,4 +1,4 @@
-# Written by coe from plan c5978c810e92 (digits): entry point for kubectl apply -k .
+# Written by coe from plan 56a605b62825 (digits): entry point for kubectl apply -k .
 apiVersion: kustomize.config.k8s.io/v1beta1
 kind: Kustomization
 resources:

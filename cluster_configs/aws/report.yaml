@@ -1,8 +1,10 @@
-# Written by coe from plan c5978c810e92 (digits): settings for coe report in this folder
+# Written by coe from plan 56a605b62825 (digits): settings for coe report in this folder
 name: digits
 models:
   logistic: deployed
   conv: deployed
   recurrent: deployed
   large: deployed
-service: {}
+service:
+  billing:
+    split: work

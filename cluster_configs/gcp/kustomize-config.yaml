@@ -1,4 +1,4 @@
-# Written by coe from plan 04540e437a5a (digits): the fields of a RayService that overlays must change
+# Written by coe from plan 616b40be9583 (digits): the fields of a RayService that overlays must change
 nameReference:
 - kind: Secret
   fieldSpecs:
