@@ -38,7 +38,7 @@ IMPORTS = {
     "cluster": "errors utils types cost router",
     "servers": "errors utils types storage cluster",
     "members": "errors utils types storage llm data cost servers",
-    "students": "errors types storage data members",
+    "students": "errors utils types storage data members",
     "profiling": "errors utils types storage data cost members",
     "scoring": "errors types storage llm data ledger cost cascade report members profiling",
     "serving": "errors utils types storage data web ledger cost router report members cluster",
