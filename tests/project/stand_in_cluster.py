@@ -102,7 +102,11 @@ class StandInCluster:
             up: {"_is_ready": lambda _: True},
             deployment: {"choose_target": lambda source, **_: Target(source.plan, AnyNode(), is_local=False)},
             replanned: {"match_cluster": lambda _: self},
-            verification: {"faults": lambda *_: {}, "self_check_alerts": lambda *_: []},
+            verification: {
+                "faults": lambda *_: {},
+                "self_check_alerts": lambda *_: [],
+                "wait_for_hung_replicas": lambda *_: None,
+            },
             rollout: {"upload": self.upload, "start_serve": self._start_serve},
         }
         for module, functions in stand_ins.items():

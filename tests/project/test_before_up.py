@@ -161,6 +161,7 @@ def test_service_listens_publicly_only_with_tokens_and_routers_off_the_head(
     use_head_folder(monkeypatch, tmp_path / ".head")
     monkeypatch.setattr(deployment, "packages", lambda *_, **__: {"router": "gcs://code.zip"})
     monkeypatch.setattr(verification, "faults", lambda *_: {})
+    monkeypatch.setattr(verification, "wait_for_hung_replicas", lambda *_: None)
     monkeypatch.setattr(up, "change_to", changed_at_once)
     monkeypatch.setattr(coe.Project, "plan", lambda _: aws_plan())
 
@@ -317,6 +318,7 @@ def test_failed_deployment_keeps_billing_the_previous_plan(tmp_path: Path, monke
     use_head_folder(monkeypatch, tmp_path / ".head")
     monkeypatch.setattr(deployment, "packages", lambda *_, **__: {"router": "gcs://code.zip"})
     monkeypatch.setattr(verification, "faults", lambda *_: {})
+    monkeypatch.setattr(verification, "wait_for_hung_replicas", lambda *_: None)
     monkeypatch.setattr(up, "change_to", changed_at_once)
     monkeypatch.setattr(coe.Project, "plan", lambda _: plan)
     kind_of(coe.open(tmp_path)).up(address="127.0.0.1:6379")
