@@ -16,7 +16,7 @@ from numpy.typing import NDArray
 from coe.router import admission
 from coe.router.admission import Admission
 from coe.router.capacity import TierCapacity
-from coe.types import BoolArray, FloatArray, IntArray, Plan
+from coe.types import FloatArray, IntArray, Plan
 from coe.utils.compiled import inner
 
 _GATE = np.dtype([*get_type_hints(Admission).items(), ("held", int), ("deferred", int)], align=True)
@@ -77,7 +77,6 @@ def new_intakes(admissions: Sequence[Admission], routers: int, queries: int) -> 
     return Intakes(
         gates,
         deferred,
-        
         np.zeros(queries),
         np.zeros(queries),
         np.full(queries, np.nan),
