@@ -329,6 +329,7 @@ def test_failed_deployment_keeps_billing_the_previous_plan(tmp_path: Path, monke
 
     monkeypatch.setattr(up, "change_to", refused)
     monkeypatch.setattr(coe.Project, "plan", lambda _: dearer)
+    (tmp_path / ".coe/deployment.json").touch()  # an unchecked clone would keep the current release's plan
     for status, changed in ((200, set()), (0, {"serve.yaml"})):
         monkeypatch.setattr(service, "ask", lambda *_, status=status, **__: (status, ""))
         with pytest.raises(Unavailable):
