@@ -3,7 +3,8 @@
 Peak rates are the makers' datasheet values per device, without sparsity; None if there is no comparable figure. Memory
 is as sold, except for A10G, L4 and L40S: AWS says that its machines have 22,888 and 45,776 MiB (`instance-gpu-memory`
 in karpenter-provider-aws, `instance-types.md`). A T4 has 15,360 MiB. The 16-bit rate of the RTX PRO 6000's server
-edition is four times its 32-bit rate, as in the other editions.
+edition is four times its 32-bit rate, as in the other editions. The rates of the B300 and the H200 NVL, and the 32-bit
+rates of the RTX PRO 4500 and the Max-Q, have not been checked against a datasheet.
 
 `coe.cost.accelerators` looks rows up by name. A row's maker and compute capability decide which builds of torch and
 ONNX Runtime run on it (`coe.cost.gpu_builds`).
