@@ -156,7 +156,7 @@ def test_a_local_start_is_advised_only_if_the_models_fit(tmp_path, monkeypatch):
 
     def advice(memory_gib):
         monkeypatch.setattr(local_hardware, "hardware", lambda: replace(here, memory_gib=memory_gib))
-        return Classifiers(ClassifierProject(tmp_path)).check().notes[0]
+        return Classifiers(ClassifierProject(tmp_path)).check().notes[-1]
 
-    assert "coe up --local" in advice(16)
+    assert "serve run" in advice(16)
     assert "coe plan --write" in advice(2)
