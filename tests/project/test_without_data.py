@@ -74,7 +74,7 @@ def edit(folder, **keys):
 def build(project, notify=print):
     source = deployable(project)
     target = Target(source.plan, AnyNode(), is_local=True)
-    return deployment.package(source, target, Entrance("test", reads_local_files=True), notify).blueprint
+    return deployment.package(source, target, Entrance("test", reads_local_files=True), None, notify).blueprint
 
 
 def test_predict_gives_the_same_answers(shop, node):
