@@ -384,7 +384,7 @@ def _next_step(check: Check, project: ClassifierProject) -> str:
         return f"\nnext: {write}   (files for a cluster, since {obstacle})"
 
     folder = shlex.quote(str(command_folder.get() or "."))
-    return f"\nnext: serve run coe.serve:app project={folder}   (details: {Command('plan', '--details')})"
+    return f"\nnext: serve run coe.serve:app project={folder}   # details: {Command('plan', '--details')}"
 
 
 def _arrival_times(options: SimulateOptions, plan: Plan) -> FloatArray:
