@@ -19,7 +19,7 @@ from coe.project.opening import kind_of
 from coe.storage import files
 from tests.journeys.commands import attempt
 from tests.journeys.measurements import fixed_measurements
-from tests.project.stand_in_cluster import StandInCluster
+from tests.project.stand_in_cluster import ADDRESS, StandInCluster
 
 pytestmark = pytest.mark.slow
 
@@ -190,7 +190,7 @@ def up(monkeypatch, tmp_path_factory):
         sent.clear()
         notes = []
         was_connected = ray.is_initialized()
-        kind_of(coe.open(folder)).up(address="cluster", notify=notes.append)
+        kind_of(coe.open(folder)).up(address=ADDRESS, notify=notes.append)
         assert ray.is_initialized() == was_connected, "a step without a stand-in has started Ray"
         return {round(float(row[0]), 4) for rows in sent for row in rows}, "\n".join(notes)
 
