@@ -38,7 +38,7 @@ from coe.types import Member, Offer
 from coe.types.notes import SEVERITIES
 from coe.types.servers import ServedModel
 from coe.web.prometheus import Definition
-from docs.descriptions import MACHINE_KEYS, MODEL_KEYS, VARIABLES
+from docs.descriptions import FIRST_DEFAULTS, MACHINE_KEYS, MODEL_KEYS, VARIABLES
 from docs.note_codes import NOTE_CODES
 
 PAGE = Path(__file__).with_name("reference.md")
@@ -90,6 +90,7 @@ def reference() -> str:
         _fields(ServedModel),
         "### routes.NAME\n",
         _fields(Route),
+        FIRST_DEFAULTS,
         *_tables_of_defaults(),
         "## Keys of a classifier\n",
         _model_keys(),
@@ -98,7 +99,7 @@ def reference() -> str:
         "## Notes\n\nFor classifiers, `notes` in `coe check --json` lists every warning, tip and remark with its `code`, "
         "`severity` and `text`. In Python, they are in `project.check().all_notes`. Match on the code, because the "
         "text may change. A `warning` needs a decision or a correction, a `tip` may lower the cost, and an `info` needs "
-        "no action. Later releases may add codes. The older key `warnings` has the texts of only some notes, of any severity.\n",
+        "no action. Later versions may add codes. The older key `warnings` has the texts of only some notes, of any severity.\n",
         _table(
             ("Code", "Severity", "Meaning"),
             ((f"`{code}`", kind, NOTE_CODES[code]) for code, kind in SEVERITIES.items()),

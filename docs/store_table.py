@@ -14,7 +14,8 @@ def with_table(page: str) -> str:
     lines = ["| Paths | Kind | Version | Content | If it is lost |\n", "|---|---|---|---|---|\n"]
     for entry in ENTRIES:
         paths = ", ".join(f"`{path}`" for path in entry.paths)
-        lines.append(f"| {paths} | {entry.role} | {entry.version or 'none'} | {entry.content} | {entry.if_lost} |\n")
+        kind = "state" if entry.role == "record" else entry.role  # in the guide, only a service has a record
+        lines.append(f"| {paths} | {kind} | {entry.version or 'none'} | {entry.content} | {entry.if_lost} |\n")
 
     before, after = page.split(MARKER)
     return before + MARKER + "".join(lines) + re.sub(r"\A(\|.*\n)*", "", after)
