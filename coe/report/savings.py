@@ -1,20 +1,19 @@
 """The monthly saving by source: engine, precision, cascade, placement and autoscaling.
 
-The first four are differences between the plan's `saving_steps`, which are priced on fixed fleets. With autoscaling,
-the baseline autoscales too. That line is therefore what autoscaling takes off the plan's bill, minus what it takes off
-the baseline's. It is negative if the baseline gains more.
+The first four are differences between the plan's `saving_steps`, which are priced on fixed fleets. If the baseline
+autoscales, each step's rent is reduced by the same share as the baseline's. The last line is the remainder. It is
+negative if autoscaling takes a smaller share off the plan's rent.
 """
 
 from __future__ import annotations
 
-from collections.abc import Sequence
-from itertools import accumulate
 from typing import ClassVar, Literal
 
 from coe.cost.model import HOURS_PER_MONTH
-from coe.report.money import monthly
+from coe.report.money import monthly, single_fees_usd_per_hour
 from coe.types import FrozenModel, Plan
 from coe.types.base import ExtendedModel
+from coe.types.loads import MonthCost
 
 Source = Literal["engine", "precision", "cascade", "placement", "autoscaling"]
 STEP_SOURCES: tuple[Source, ...] = ("engine", "precision", "cascade", "placement")
@@ -45,7 +44,7 @@ class SavingLine(FrozenModel):
 
 
 class WaterfallStep(FrozenModel):
-    """One bar in a plot of the saving. It is like a `SavingLine`, but may combine several sources."""
+    """One bar in a plot of the saving."""
 
     name: str
     change: str
@@ -82,30 +81,8 @@ class SavingBreakdown(ExtendedModel):
         return any(line.label.startswith("-") for line in self.lines)
 
     def waterfall(self) -> tuple[WaterfallStep, ...]:
-        """Return the lines as the steps of a plot, in which no cost is negative and no saving exceeds the baseline.
-
-        The first four lines compare fixed fleets, so they can save more than an autoscaled baseline costs. The largest
-        saving is then shown net of the largest negative line.
-        """
-        groups = [[line] for line in self.lines]
-        while not _fits_within(self.baseline_usd, groups):
-            loss = min(groups, key=_saved_usd)
-            groups.remove(loss)
-            max(groups, key=_saved_usd).extend(loss)
-
-        steps = []
-        usd = self.baseline_usd
-        for first, *netted in groups:
-            saved_usd = _saved_usd([first, *netted])
-            usd -= saved_usd
-
-            name: str = first.source
-            label = first.label
-            if netted:
-                name += f", net of {' and '.join(line.source for line in netted)}"
-                label = _label(saved_usd, _digits(self.saved_usd))
-            steps.append(WaterfallStep(name=name, change=first.change, saved_usd=saved_usd, usd=usd, label=label))
-        return tuple(steps)
+        """Return the lines as the steps of a plot."""
+        return tuple(WaterfallStep(name=line.source, **line.model_dump(exclude={"source"})) for line in self.lines)
 
     def rows(self) -> list[tuple[str, str, str]]:
         """Return the source, the dollars and the change of each line that matters, followed by the total."""
@@ -138,30 +115,26 @@ def saving_breakdown(plan: Plan, *, is_repriced: bool = False) -> SavingBreakdow
         return None
 
     changes: dict[Source, tuple[str, float]] = dict.fromkeys(STEP_SOURCES, ("", 0.0))
-    fixed_single_usd = month.single_usd
-    mean_to_peak = 1.0
-    if plan.month is not None and plan.month.single_fixed is not None:
-        fixed_single_usd = plan.month.single_fixed.usd + (month.single_mistakes_usd or 0.0)
-        mean_to_peak = plan.month.mean_per_s / plan.workload.rate_per_s
+    mean_to_peak = plan.mean_rate_per_s / plan.workload.rate_per_s
+    rent_share = _baseline_rent_share(plan)
 
-    before_usd = fixed_single_usd
+    before_usd = month.single_usd
     for step in plan.saving_steps:
-        after_usd = HOURS_PER_MONTH * (step.usd_per_hour - (1 - mean_to_peak) * step.variable_usd_per_hour)
+        rent_usd_per_hour = step.usd_per_hour - step.variable_usd_per_hour
+        after_usd = HOURS_PER_MONTH * (rent_share * rent_usd_per_hour + mean_to_peak * step.variable_usd_per_hour)
         changes[step.source] = (step.change, before_usd - after_usd)
         before_usd = after_usd
 
-    total_usd = month.single_usd - month.usd
-    autoscaling_usd = 0.0 if plan.month is None else total_usd - (fixed_single_usd - before_usd)
-    changes["autoscaling"] = ("", autoscaling_usd)
+    autoscaling_usd = 0.0 if plan.month is None else before_usd - month.usd
+    changes["autoscaling"] = (_describe_autoscaling(plan, autoscaling_usd), autoscaling_usd)
 
+    total_usd = month.single_usd - month.usd
     digits = _digits(total_usd)
     lines = []
     so_far_usd = 0.0
     for source, (change, saved_usd) in changes.items():
         rounded_usd = round(so_far_usd + saved_usd, digits) - round(so_far_usd, digits)
         label = _label(rounded_usd, digits)
-        if source == "autoscaling" and abs(saved_usd) >= NEGLIGIBLE_USD:
-            change = _describe_autoscaling(round(before_usd - month.usd, digits), rounded_usd, digits)
 
         so_far_usd += saved_usd
         usd = month.single_usd - so_far_usd
@@ -178,22 +151,28 @@ def saving_breakdown(plan: Plan, *, is_repriced: bool = False) -> SavingBreakdow
     )
 
 
-def _describe_autoscaling(plan_saved_usd: float, difference_usd: float, digits: int) -> str:
-    """Describe what autoscaling saves on each side, given the plan's saving and its lead over the baseline's."""
-    baseline_label = _label(plan_saved_usd - difference_usd, digits)
-    if abs(plan_saved_usd) < NEGLIGIBLE_USD:
-        return f"saves the baseline {baseline_label}, the plan nothing"
-    return f"saves the baseline {baseline_label}, the plan {_label(plan_saved_usd, digits)}"
+def _baseline_rent_share(plan: Plan) -> float:
+    """Return the baseline's mean rent as a share of that of its fixed fleet."""
+    if plan.baseline is None or plan.month is None or plan.month.single_autoscaled is None:
+        return 1.0
+
+    fixed_usd_per_hour = plan.baseline.cost.usd_per_hour_allocation - single_fees_usd_per_hour(plan)
+    return _rent_share(plan.month.single_autoscaled, fixed_usd_per_hour)
 
 
-def _saved_usd(lines: Sequence[SavingLine]) -> float:
-    return sum(line.saved_usd for line in lines)
+def _rent_share(cost: MonthCost, fixed_usd_per_hour: float) -> float:
+    fixed_usd = HOURS_PER_MONTH * fixed_usd_per_hour
+    return (cost.usd - cost.fees_usd) / fixed_usd if fixed_usd > NEGLIGIBLE_USD else 1.0
 
 
-def _fits_within(baseline_usd: float, groups: Sequence[Sequence[SavingLine]]) -> bool:
-    """Return whether no saving and no running total of the savings exceeds the baseline's cost."""
-    savings = [_saved_usd(lines) for lines in groups]
-    return len(groups) == 1 or max(*savings, *accumulate(savings)) <= baseline_usd + NEGLIGIBLE_USD
+def _describe_autoscaling(plan: Plan, saved_usd: float) -> str:
+    """Compare the rents that autoscaling leaves on each side; empty if that does not affect the saving."""
+    if plan.month is None or abs(saved_usd) < NEGLIGIBLE_USD:
+        return ""
+
+    fixed = plan.saving_steps[-1]
+    share = _rent_share(plan.month.served, fixed.usd_per_hour - fixed.variable_usd_per_hour)
+    return f"the baseline pays {_baseline_rent_share(plan):.0%} of a fixed fleet's rent, the plan {share:.0%}"
 
 
 def _digits(total_usd: float) -> int:

@@ -174,9 +174,10 @@ def test_no_step_of_the_plot_saves_more_than_the_baseline_costs(tmp_path, monkey
     plot = re.search(r"<svg class=waterfall.*?</svg>", page)[0]
     bars = re.findall(r'<rect x="([-\d.]+)%" y="\d+" width="([\d.]+)%"', plot)
     left, width = np.array(bars, dtype=float).T
-    baseline_usd, *saved_usd, plan_usd = [int(usd.replace(",", "")) for usd in re.findall(r">\$([\d,]+)", plot)]
+    amounts = re.findall(r">\$([\d,]+)( less)?", plot)
+    baseline_usd, *saved_usd, plan_usd = [int(usd.replace(",", "")) * (-1 if less else 1) for usd, less in amounts]
 
-    assert "cascade, net of autoscaling" in plot
+    assert min(line.usd for line in report.saving_breakdown.lines) > 0
     assert width[0] == 100
     assert max(saved_usd) <= baseline_usd
     assert sum(saved_usd) == pytest.approx(baseline_usd - plan_usd, abs=1)

@@ -60,10 +60,9 @@ def test_a_trace_sets_the_peak_the_target_and_every_figure(open_with):
 
     saved_usd = figures["baseline_usd_per_month"] - figures["usd_per_month"]
     assert sum(figures["saved_usd_per_month_by_source"].values()) == pytest.approx(saved_usd)
-    line = re.search(r"saves the baseline \$([\d,.]+), the plan \$([\d,.]+)", check.details())
-    baseline_usd, plan_usd = (float(amount.replace(",", "")) for amount in line.groups())
-    assert plan_usd == pytest.approx(month["fixed"]["usd"] - month["autoscaled"]["usd"], abs=1)
-    assert baseline_usd == pytest.approx(month["single_fixed"]["usd"] - month["single_autoscaled"]["usd"], abs=2)
+    line = re.search(r"the baseline pays (\d+)% of a fixed fleet's rent, the plan (\d+)%", check.details())
+    assert int(line[1]) == round(100 * month["single_autoscaled"]["usd"] / month["single_fixed"]["usd"])
+    assert int(line[2]) == round(100 * month["autoscaled"]["usd"] / month["fixed"]["usd"])
     assert "4 days, 576 bins of 10 min, read as counts per bin" in str(check)
 
     texts = set(ElementTree.fromstring(plan_plot(check.plan)).itertext())
