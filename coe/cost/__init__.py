@@ -1,1 +1,1 @@
-"""The cost of calls: busy seconds, tokens and bytes to dollars; price lists; estimates of hardware that was not measured."""
+"""The cost model, price lists, and estimates for hardware that was not measured. Start reading at `model.py`."""

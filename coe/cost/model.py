@@ -1,7 +1,19 @@
-"""Dollars: from busy time and rented nodes to lines that add up.
+"""The cost model: from prices and time to the monthly cost and the saving.
 
-Money enters as node time x price. Usage bills the busy time of a replica at the price of the accelerator share it owns;
-allocation bills whole nodes. Overlapping members shortens latency and never reduces dollars.
+    hourly cost  = nodes x price + fees                     `node_lines`, `coe.cost.fees`
+    monthly cost = 730 h x mean hourly cost + mistakes      `monthly_usd`
+    saving       = 1 - monthly cost / the baseline's        `saved_share`
+
+`coe.report.money.monthly` applies these formulas to a plan and its baseline. The mean hourly costs come from:
+
+                        the plan                        the baseline
+    a constant load     `coe.planner.plan_builder`      `coe.scheduler.baseline`
+    a varying load      `coe.simulator.month`           the same replay, on its own fleet
+    recorded traffic    `coe.report.pricing.bill`       `coe.report.pricing.baseline`
+
+This is the *allocation* cost, which bills whole nodes. The *usage* cost bills only a replica's busy time, at the price
+of its share of a device (`usd_per_busy_s`). It ranks cascades before there is a plan (`unit_costs`), and divides the
+bill among the models. Running models in parallel shortens the latency, and lowers neither cost.
 """
 
 from __future__ import annotations
@@ -19,6 +31,27 @@ SECONDS_PER_HOUR = int(HOUR_S)
 HOURS_PER_MONTH = billing.HOURS_PER_MONTH
 TYPICAL_VCPU_USD_PER_HOUR = 0.045
 """The price at which the vCPUs of GPU nodes are compared with other devices before there is a plan."""
+
+
+def monthly_usd(usd_per_hour: float, rate_per_s: float, mistakes_usd: float | None) -> float:
+    """Return the cost of a month.
+
+    Args:
+        usd_per_hour: The mean rent and fees.
+        rate_per_s: The mean load.
+        mistakes_usd: The cost of misclassifications per query, if they have a price.
+    """
+    return HOURS_PER_MONTH * usd_per_hour + (monthly_mistakes_usd(rate_per_s, mistakes_usd) or 0.0)
+
+
+def monthly_mistakes_usd(rate_per_s: float, mistakes_usd: float | None) -> float | None:
+    """Return the part of `monthly_usd` for misclassifications, or None if they have no price."""
+    return None if mistakes_usd is None else HOURS_PER_MONTH * SECONDS_PER_HOUR * rate_per_s * mistakes_usd
+
+
+def saved_share(usd: float, baseline_usd: float | None) -> float | None:
+    """Return the saving as a share of the baseline's cost, or None if that is unknown or zero."""
+    return 1 - usd / baseline_usd if baseline_usd else None
 
 
 def usd_per_busy_s(offer: Offer, share: float) -> float:

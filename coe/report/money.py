@@ -12,7 +12,7 @@ import math
 from collections.abc import Mapping
 from typing import ClassVar, TypeVar
 
-from coe.cost.model import HOURS_PER_MONTH, SECONDS_PER_HOUR
+from coe.cost.model import HOURS_PER_MONTH, SECONDS_PER_HOUR, monthly_mistakes_usd, monthly_usd, saved_share
 from coe.cost.node_room import model_vcpus
 from coe.cost.paid_capacity import IDLE_UNIT, idle_usd_per_hour
 from coe.errors import Command
@@ -88,7 +88,7 @@ class Monthly(ExtendedModel):
     @property
     def saved(self) -> float | None:
         """`saved_usd` as a share of the single model's cost."""
-        return None if not self.single_usd else 1 - self.usd / self.single_usd
+        return saved_share(self.usd, self.single_usd)
 
     @property
     def is_same(self) -> bool:
@@ -188,20 +188,24 @@ def monthly_against(
 ) -> Monthly:
     """Return `monthly` for a baseline whose hourly rent and fees are given."""
     single = plan.baseline
-    queries = HOURS_PER_MONTH * SECONDS_PER_HOUR * (plan.mean_rate_per_s if rate_per_s is None else rate_per_s)
-    ours = None if plan.stats.mistakes_usd is None else queries * plan.stats.mistakes_usd
-    theirs = None if single is None or single.mistakes_usd is None else queries * single.mistakes_usd
-    machines_usd = HOURS_PER_MONTH * (_mean_usd_per_hour(plan) if usd_per_hour is None else usd_per_hour)
+    mean_per_s = plan.mean_rate_per_s if rate_per_s is None else rate_per_s
+    mean_usd_per_hour = _mean_usd_per_hour(plan) if usd_per_hour is None else usd_per_hour
+    single_mistakes_usd = None if single is None else single.mistakes_usd
+    is_fixed = plan.month is not None and not plan.month.is_autoscaled
+
+    single_usd = None
+    if single_usd_per_hour is not None:
+        single_usd = monthly_usd(single_usd_per_hour, mean_per_s, single_mistakes_usd)
 
     month = Monthly(
-        usd=machines_usd + (ours or 0.0),
-        single_usd=None if single_usd_per_hour is None else HOURS_PER_MONTH * single_usd_per_hour + (theirs or 0.0),
-        mistakes_usd=ours,
-        single_mistakes_usd=theirs,
+        usd=monthly_usd(mean_usd_per_hour, mean_per_s, plan.stats.mistakes_usd),
+        single_usd=single_usd,
+        mistakes_usd=monthly_mistakes_usd(mean_per_s, plan.stats.mistakes_usd),
+        single_mistakes_usd=monthly_mistakes_usd(mean_per_s, single_mistakes_usd),
         single=None if single is None else single.member,
         infeasible_model=plan.workload.reference if single is None and plan.cheapest_single is not None else "",
         single_engine="" if single is None else single.engine,
-        is_only_single_autoscaled=plan.month is not None and not plan.month.is_autoscaled,
+        is_only_single_autoscaled=is_fixed and not (single and single.servers),
         unserved=_unserved(plan) if usd_per_hour is None else 0.0,
         is_shadow=plan.cascade.shadow_of is not None,
         is_for_accuracy=plan.workload.seeks_accuracy,
