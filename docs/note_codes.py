@@ -155,6 +155,7 @@ NOTE_CODES: dict[NoteCode, str] = {
     "no_standby": "Some models have no standby.",
     "voter_outage": "What happens while a voter is down.",
     "deployment_replicas": "The replicas that your Ray Serve deployment needs.",
+    "deployment_scaling": "The scaling that its price assumes.",
     "deployment_timing": "How that deployment was timed.",
     "moderation_flags": "The labels that flag a text.",
     "answers_may_degrade": "Hugging Face and OpenAI clients cannot see that an answer is degraded.",

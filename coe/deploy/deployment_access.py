@@ -5,9 +5,9 @@ from __future__ import annotations
 import asyncio
 import threading
 import uuid
-from collections.abc import Callable, Coroutine, Iterator, Sequence
+from collections.abc import Callable, Coroutine, Iterator, Mapping, Sequence
 from contextlib import ExitStack, contextmanager, nullcontext
-from typing import Any, TypeVar
+from typing import Any, Literal, TypeVar
 
 import ray
 from ray import serve
@@ -22,6 +22,7 @@ from coe.errors import CoeError, Unavailable, model_location
 from coe.members.deployment_entry import ReplicaSettings, running_applications
 from coe.members.runners.deployment_runner import Connection, DeploymentRunner
 from coe.types import Member, Plan
+from coe.types.hardware import ServerScaling
 from coe.utils.capabilities import require_working_serve
 from coe.utils.private_api import forget_serve_client, stop_long_polls
 
@@ -53,8 +54,16 @@ def running_settings(member: Member) -> ReplicaSettings | None:
         return None
 
     stated = config | (config.get("ray_actor_options") or {})
+    stated["scaling"] = None if application.get("external_scaler_enabled") else _scaling_in(config)
     keys = ReplicaSettings.model_fields.keys() - {"version"}
     return ReplicaSettings(**{key: stated[key] for key in keys if stated.get(key) is not None})
+
+
+def _scaling_in(config: Mapping[str, Any]) -> ServerScaling | Literal["fixed"]:
+    """Return the scaling in a deployment's config. Serve has already expanded `num_replicas="auto"`."""
+    stated = config.get("autoscaling_config") or {}
+    scaling = ServerScaling(**{key: stated[key] for key in ServerScaling.model_fields if key in stated})
+    return scaling if scaling.min_replicas < scaling.max_replicas else "fixed"
 
 
 def absent_applications(plan: Plan) -> Iterator[str]:

@@ -17,6 +17,7 @@ from coe.data.labels import folded
 from coe.errors import InvalidInput, Problem, did_you_mean
 from coe.storage import files
 from coe.types import FrozenModel, Member, Plan, Pool
+from coe.types.hardware import ServerScaling
 
 KINDS = ("application", "bound")
 REPLICA_KEYS = ("replica", "gpus", "cpus", "usd_per_hour")
@@ -54,11 +55,13 @@ class DeploymentOptions(FrozenModel):
 class ReplicaSettings(FrozenModel):
     """The settings of a running deployment, with the names and defaults of Ray Serve."""
 
-    version: Literal[1] = 1
+    version: Literal[1, 2] = 2
     num_gpus: float = 0.0
     num_cpus: float = 1.0
     max_ongoing_requests: int = 5
     max_queued_requests: int = -1
+    scaling: ServerScaling | Literal["fixed"] | None = None
+    """None if it is unknown, as in version 1."""
 
 
 def is_deployment(entry: object) -> bool:

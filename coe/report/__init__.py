@@ -13,6 +13,7 @@ Each step imports only earlier ones, and these modules:
 
     types.py        the fields of a `Report`
     replay.py       an autoscaled fleet under a load, shared with the planner's forecast
+    applications.py the same for a user's Ray Serve application
     money.py        a plan's dollars per month
     summary.py      its key figures, with which every view begins
     savings.py      the sources of its planned saving

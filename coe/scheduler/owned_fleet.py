@@ -58,7 +58,7 @@ def owned_offers(plan: Plan, request: PlanRequest) -> tuple[Offer, ...]:
         if offer.market in ALWAYS_PAID and (quota := offer.quota or counts.get(offer.node_type))
     )
 
-    runs_plan = not plan.apis and counts.keys() <= {offer.node_type for offer in offers}
+    runs_plan = not any(p.api for p in plan.placements) and counts.keys() <= {offer.node_type for offer in offers}
     return offers if runs_plan and any(offer.accelerators_per_node for offer in offers) else ()
 
 

@@ -1,7 +1,8 @@
 """A month of a plan under a load curve: its nodes, its dollars, and the requests that exceed its capacity.
 
 `coe.report.replay` has the autoscaler's delays. This module applies them to each deployment and instance type, in steps
-of half a minute, so a month takes milliseconds. `coe.scheduler.headroom` adds queueing.
+of half a minute, so a month takes milliseconds. `coe.scheduler.headroom` adds queueing. A user's application scales by
+its own settings (`coe.report.applications`).
 """
 
 from __future__ import annotations
@@ -16,6 +17,7 @@ from coe.cost.fees import servers_usd_per_hour
 from coe.cost.model import HOURS_PER_MONTH, SECONDS_PER_HOUR, usd_per_busy_s
 from coe.cost.paid_capacity import idle_usd_per_hour
 from coe.cost.shared_replicas import placement_profile
+from coe.report.applications import planned_applications
 from coe.report.money import fees_usd_per_hour
 from coe.report.replay import SteppedLoad, recent_min
 from coe.router import scaling as policy
@@ -69,19 +71,19 @@ class Replay:
     @property
     def usd_per_hour(self) -> FloatArray:
         """The rent and the fees."""
-        return self._rent_usd_per_hour(self.billed) + _fixed_usd_per_hour(self.plan) + self._fees_usd_per_hour
+        return self._rent_usd_per_hour(self.billed) + self._other_usd_per_hour + self._fees_usd_per_hour
 
     def cost(self) -> MonthCost:
         """Return the cost of an average month of this load."""
         plan = self.plan
-        rent = self._rent_usd_per_hour(self.billed) + _fixed_usd_per_hour(plan)
+        rent = self._rent_usd_per_hour(self.billed) + self._other_usd_per_hour
         fees = self._fees_usd_per_hour
         excess_per_s = self.excess_per_s
 
         starting = {name: billed - self.running[name] for name, billed in self.billed.items()}
         empty = {name: np.maximum(0, running - self.needed[name]) for name, running in self.running.items()}
         bounds = policy.node_bounds(plan, self.scaling)
-        min_usd_per_hour = _fixed_usd_per_hour(plan) + sum(
+        min_usd_per_hour = _steady_other_usd_per_hour(plan, np.zeros(1)).item() + sum(
             node.usd_per_hour * (node.count if node.market in ALWAYS_PAID else bounds[node.node_type].minimum)
             for node in plan.nodes
         )
@@ -135,6 +137,14 @@ class Replay:
     @property
     def _fees_usd_per_hour(self) -> FloatArray:
         return fees_usd_per_hour(self.plan) / self.plan.workload.rate_per_s * self.rate_per_s
+
+    @property
+    def _other_usd_per_hour(self) -> FloatArray:
+        load = SteppedLoad(self.rate_per_s, self.step_s)
+        rent = np.full(len(self.rate_per_s), _planned_other_usd_per_hour(self.plan))
+        for application in planned_applications(self.plan):
+            rent -= application.released_usd_per_hour(application.replay_replicas(load))
+        return np.maximum(0.0, rent)
 
     def _rent_usd_per_hour(self, nodes: Mapping[str, IntArray]) -> FloatArray:
         rent = np.zeros(len(self.rate_per_s))
@@ -201,7 +211,7 @@ def rent_steps(plan: Plan, scaling: Scaling) -> RentSteps:
     replicas = {p.deployment: policy.replicas_for_load(plan, p, rate_per_s, scaling) for p in _self_hosted(plan)}
     occupied = policy.nodes_for_replicas(plan, replicas)
 
-    usd_per_hour = np.full(len(rate_per_s), float(_fixed_usd_per_hour(plan)))
+    usd_per_hour = _steady_other_usd_per_hour(plan, rate_per_s)
     for node in plan.nodes:
         minimum = node.count if node.market in ALWAYS_PAID else 0
         usd_per_hour += node.usd_per_hour * np.maximum(minimum, occupied[node.node_type])
@@ -277,9 +287,17 @@ def _replay_fixed(plan: Plan, rate_per_s: FloatArray, step_s: float) -> Replay:
     return Replay(plan, None, step_s, rate_per_s, sized_for_per_s, capacity_per_s, nodes, nodes, nodes)
 
 
-def _fixed_usd_per_hour(plan: Plan) -> float:
-    """Return the rent that autoscaling cannot change: of unused paid nodes, and of hosted models' servers."""
-    return idle_usd_per_hour(plan) + servers_usd_per_hour(plan)
+def _planned_other_usd_per_hour(plan: Plan) -> float:
+    """Return the rent that `coe` does not scale: of unused paid nodes, and of hosted models' servers at the peak."""
+    return float(idle_usd_per_hour(plan) + servers_usd_per_hour(plan))
+
+
+def _steady_other_usd_per_hour(plan: Plan, rate_per_s: FloatArray) -> FloatArray:
+    """Return that rent at constant loads, where applications have scaled themselves."""
+    rent = np.full(len(rate_per_s), _planned_other_usd_per_hour(plan))
+    for application in planned_applications(plan):
+        rent -= application.released_usd_per_hour(application.steady_replicas(rate_per_s))
+    return np.maximum(0.0, rent)
 
 
 def _self_hosted(plan: Plan) -> list[Placement]:

@@ -389,7 +389,7 @@ class Offer(ExtendedModel):
 
 
 class FileWithOffers(FrozenModel):
-    """A file that is written as version 2 if its `offers` include pods, which release 0.10.0 cannot read.
+    """A file that is written as version 2 if it has pods or an application's scaling, which 0.10.0 cannot read.
 
     Other files keep version 1, and with it their fingerprints. The version in memory is always 1.
     """
@@ -401,7 +401,9 @@ class FileWithOffers(FrozenModel):
 
     @field_serializer("version", check_fields=False)
     def _written_version(self, _version: int) -> Literal[1, 2]:
-        return 2 if any(offer.pod for offer in getattr(self, "offers", ())) else 1
+        has_pods = any(offer.pod for offer in getattr(self, "offers", ()))
+        has_scaling = any(api.servers and api.servers.scaling for api in getattr(self, "apis", ()))
+        return 2 if has_pods or has_scaling else 1
 
 
 class PerToken(FrozenModel):
@@ -470,12 +472,24 @@ class _HostedModel(FrozenModel):
     provider: str
 
 
-class RunningServers(FrozenModel):
+class ServerScaling(FrozenModel):
+    """The part of an application's `autoscaling_config` that its price depends on, with Ray Serve's defaults."""
+
+    min_replicas: Count = 1
+    max_replicas: PositiveCount = 1
+    upscale_delay_s: NotNegative = 30.0
+    downscale_delay_s: NotNegative = 600.0
+
+
+class RunningServers(ExtendedModel):
     """The price and the capacity of each server behind an address, if its owner pays by the hour."""
 
+    added: ClassVar[tuple[str, ...]] = ("scaling",)
     usd_per_hour: Positive
     rate_per_s: Positive
     """The load that one server carries within the latency SLO."""
+    scaling: ServerScaling | Literal["fixed"] | None = None
+    """How the replicas of a Ray Serve application scale; None if that is unknown."""
 
     @property
     def usd_per_call(self) -> float:
@@ -483,8 +497,9 @@ class RunningServers(FrozenModel):
         return self.usd_per_hour / (3600 * self.rate_per_s)
 
     def count_for(self, rate_per_s: float) -> int:
-        """Return the number of servers that a load needs. One runs at any load."""
-        return max(1, math.ceil(rate_per_s / self.rate_per_s - 1e-9))
+        """Return the number of servers that a load needs. One runs at any load, or else `min_replicas`."""
+        minimum = self.scaling.min_replicas if isinstance(self.scaling, ServerScaling) else 1
+        return max(1, minimum, math.ceil(rate_per_s / self.rate_per_s - 1e-9))
 
 
 class ApiPrice(TokenPrice, _HostedModel):  # in this order a file names the model before its price

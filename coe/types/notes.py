@@ -178,6 +178,7 @@ InfoCode = Literal[
     "no_standby",
     "voter_outage",
     "deployment_replicas",
+    "deployment_scaling",
     "deployment_timing",
     "moderation_flags",
     "answers_may_degrade",

@@ -15,6 +15,7 @@ from coe.project.classifiers.project import ClassifierProject
 from coe.project.classifiers.scoring.records import charges_of_jobs
 from coe.project.ledgers import providers_of
 from coe.report import formatting
+from coe.report.applications import baseline_scaling_notes
 from coe.report.findings.notes import hourly_load_notes
 from coe.report.findings.precision import BUCKETED
 from coe.report.findings.shortfall import missed_slos
@@ -126,6 +127,7 @@ def _plan_charges(
         if report.baseline is not None and report.baseline.measured_on and report.month is not None:
             notes.append(report.month.basis)
         whole = totals.usage()
+        notes += baseline_scaling_notes(plan)
         notes += hourly_load_notes(as_served(plan, whole), whole)
     elif len(plan.cascade.members) > 1:
         notes.append("Savings are not listed for days on which the baseline cost is unknown.")

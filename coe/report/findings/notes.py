@@ -8,6 +8,7 @@ from collections.abc import Iterable, Sequence
 from coe.cost.fees import deployment_placements
 from coe.errors import Command
 from coe.report import formatting
+from coe.report.applications import baseline_scaling_notes
 from coe.report.pricing.baseline import Comparison, is_rounded_down, is_underused
 from coe.report.pricing.bill import Bill
 from coe.report.pricing.timeline import is_autoscaled
@@ -55,7 +56,9 @@ def _baseline_notes(plan: Plan, usage: Usage, load_per_s: float) -> Iterable[str
         return
 
     subject = f"The cost of {plan.baseline.member} alone"
-    if plan.month is not None and plan.month.single_autoscaled is not None:
+    if scaling_notes := baseline_scaling_notes(plan):
+        yield " ".join([*scaling_notes, "It was not run alone.", *hourly_load_notes(plan, usage)])
+    elif plan.month is not None and plan.month.single_autoscaled is not None:
         note = f"{subject} is computed with autoscaling on the same traffic; it was not run alone."
         yield " ".join([note, *hourly_load_notes(plan, usage)])
     elif not plan.baseline.measured_on:  # The headline states a measured basis.

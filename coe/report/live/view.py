@@ -10,6 +10,7 @@ from collections.abc import Iterator, Mapping, Sequence
 from typing import NamedTuple
 
 from coe.report import formatting
+from coe.report.applications import baseline_scaling_notes
 from coe.report.findings.against_plan import rule_in_words
 from coe.report.findings.headline import below_headline, headline
 from coe.report.findings.latency import running_latency
@@ -225,6 +226,7 @@ def _notes(comparison: Comparison, usage: Usage, name: WindowName) -> Iterator[s
 
     # Failed queries count here, so that an overloaded service is not advised to shrink.
     yield from below_headline(plan, comparison.month, load_per_s)
+    yield from baseline_scaling_notes(plan)
     yield from hourly_load_notes(plan, usage)
     yield from startup_notes(usage)
 

@@ -11,7 +11,8 @@ The baseline was never run. Its speed is the one that the service has measured f
 For another load or speed, the scheduler plans the baseline again. A router has no solver, so the dashboard rounds
 down between the few loads at which the plan has the baseline's rent.
 
-Fees always follow the number of answers.
+Fees always follow the number of answers. Under rules 1 and 2, an application scales by its own settings
+(`coe.report.applications`).
 """
 
 from __future__ import annotations
@@ -19,10 +20,12 @@ from __future__ import annotations
 import math
 from collections.abc import Sequence
 from dataclasses import dataclass
+from typing import NamedTuple
 
 import numpy as np
 
 from coe.cost.model import HOURS_PER_MONTH
+from coe.report.applications import Application, baseline_application, planned_applications
 from coe.report.money import (
     Monthly,
     fees_usd_per_hour_at,
@@ -46,7 +49,7 @@ from coe.report.replay import memory_s, replay_rent
 from coe.report.speeds import TOLERANCE, Speed, measure_speeds
 from coe.report.sums.usage import Usage
 from coe.report.types import BaselineCost
-from coe.types import Plan
+from coe.types import FloatArray, Plan
 from coe.types.loads import LoadCurve, Month, MonthCost, RentSteps
 
 FULL_LOAD = 0.9
@@ -187,7 +190,9 @@ def planned_usd_per_hour(plan: Plan, usage: Usage) -> float:
     """Return what the plan itself should have cost on the traffic, or at its planned load if there was none."""
     month = plan.month
     if month is None or not month.is_autoscaled:
-        return usd_per_hour_at(plan, usage.rate_per_s or plan.workload.rate_per_s)
+        applications = planned_applications(plan) if usage.rate_per_s else ()
+        released_usd_per_hour = sum(_released_usd_per_hour(plan, application, usage) for application in applications)
+        return usd_per_hour_at(plan, usage.rate_per_s or plan.workload.rate_per_s) - released_usd_per_hour
     if not usage.rate_per_s:
         return month.autoscaled.usd / HOURS_PER_MONTH
     return _replayed_usd_per_hour(month, month.autoscaled, month.rent, usage)
@@ -273,6 +278,9 @@ def _single_fees_at(plan: Plan, rate_per_s: float) -> float:
 
 
 def _single_usd_per_hour(plan: Plan, usage: Usage) -> float | None:
+    if plan.baseline is not None and (application := baseline_application(plan)) is not None:
+        return plan.baseline.cost.usd_per_hour_allocation - _released_usd_per_hour(plan, application, usage)
+
     month = plan.month
     if plan.baseline is None or month is None or month.single_autoscaled is None:
         return single_usd_per_hour_at(plan, usage.rate_per_s)
@@ -281,13 +289,45 @@ def _single_usd_per_hour(plan: Plan, usage: Usage) -> float | None:
 
 def _replayed_usd_per_hour(month: Month, forecast: MonthCost, fleets: RentSteps, usage: Usage) -> float:
     """Return the mean rent and fees of the plan or its baseline in a window."""
+    traffic = _traffic(usage, memory_s(month.scaling))
+    if not fleets or traffic is None:
+        return steady_usd_per_hour(month, forecast, fleets, usage.rate_per_s)
+
+    rent_usd_per_hour = replay_rent(fleets, traffic.load, month.scaling, forecast.gpu_start_s)
+    return traffic.mean(rent_usd_per_hour) + fees_usd_per_hour_at(month, forecast, usage.rate_per_s)
+
+
+def _released_usd_per_hour(plan: Plan, application: Application, usage: Usage) -> float:
+    """Return the mean rent that an application's autoscaling saves. Without a month, the load counts as constant."""
+    if (scaling := application.scaling) is None:
+        return 0.0
+
+    clusters = usage.window.clusters
+    traffic = None if plan.month is None else _traffic(usage, scaling.upscale_delay_s + scaling.downscale_delay_s)
+    traffic = traffic or _Traffic(LoadCurve.constant(usage.served_per_s), np.ones(1))
+
+    per_cluster = LoadCurve(traffic.load.rate_per_s / clusters, traffic.load.bin_s)
+    return clusters * traffic.mean(application.released_by_bin(per_cluster))
+
+
+class _Traffic(NamedTuple):
+    """The load up to the end of a window, and the seconds of service that each of its bins has within the window."""
+
+    load: LoadCurve
+    served_s: FloatArray
+
+    def mean(self, by_bin: FloatArray) -> float:
+        return float(np.average(by_bin, weights=self.served_s))
+
+
+def _traffic(usage: Usage, lookback_s: float) -> _Traffic | None:
+    """Return a window's traffic, or None if none is recorded. The fleet at its start depends on the load before it."""
     window = usage.window
     slots = usage.activity.finest_since(window.start_s)
 
-    # The fleet at the start of the window depends on the load before it.
-    served = slots.served_between(window.start_s - memory_s(month.scaling), window.end_s)
-    if not fleets or not served or max(served) + slots.length_s <= window.start_s:
-        return steady_usd_per_hour(month, forecast, fleets, usage.rate_per_s)
+    served = slots.served_between(window.start_s - lookback_s, window.end_s)
+    if not served or max(served) + slots.length_s <= window.start_s:
+        return None
 
     first_s = min(served)
     bins = [round((start_s - first_s) / slots.length_s) for start_s in served]
@@ -297,8 +337,7 @@ def _replayed_usd_per_hour(month: Month, forecast: MonthCost, fleets: RentSteps,
     # A sliver of a bin would turn a few queries into a burst.
     min_bin_s = min(slots.length_s, served_s.sum()) / 4
     rate_per_s = usage.routers * requests / np.maximum(served_s, min_bin_s)
-    rent_usd_per_hour = replay_rent(fleets, LoadCurve(rate_per_s, slots.length_s), month.scaling, forecast.gpu_start_s)
 
     first_bin = max(0, int((window.start_s - first_s) // slots.length_s))
-    mean_rent = np.average(rent_usd_per_hour[first_bin:], weights=served_s[first_bin:])
-    return float(mean_rent) + fees_usd_per_hour_at(month, forecast, usage.rate_per_s)
+    served_s[:first_bin] = 0.0
+    return _Traffic(LoadCurve(rate_per_s, slots.length_s), served_s.astype(np.float64))

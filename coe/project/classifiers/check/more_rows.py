@@ -27,7 +27,8 @@ FACTORS = (1, 2, 4)
 def more_rows_note(project: ProjectFolder, stages: Stages, plan: Plan) -> Iterator[Note]:
     """Yield an estimate of what twice and four times as many unlabeled rows would save, if they would save anything."""
     front = stages.cascades.front()
-    is_smallest_fleet = sum(node.count for node in plan.nodes) <= plan.router.nodes and not plan.apis
+    has_hosted_model = any(placement.api for placement in plan.placements)
+    is_smallest_fleet = sum(node.count for node in plan.nodes) <= plan.router.nodes and not has_hosted_model
     if not front.path or is_smallest_fleet:
         return
 

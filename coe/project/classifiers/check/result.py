@@ -59,6 +59,7 @@ _FLEET_CODES: tuple[NoteCode, ...] = (
     "promising_gpu",
     "cost_ceiling",
     "deployment_replicas",
+    "deployment_scaling",
     "deployment_timing",
     "moderation_flags",
 )

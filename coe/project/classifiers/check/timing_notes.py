@@ -27,6 +27,7 @@ from coe.project.classifiers.stages.stored_results import stored_notes
 from coe.project.classifiers.stages.unused_gpus import UnusedGpus, hidden_gpus
 from coe.project.folder import ProjectFolder
 from coe.project.offers import named_offers
+from coe.report.applications import baseline_application, describe_scaling, planned_applications
 from coe.scheduler.corrections import MEASURED_BY_SERVICE
 from coe.scheduler.request import PlanRequest
 from coe.types import Plan
@@ -91,7 +92,7 @@ def _float16_notes(
 
 
 def _deployment_notes(project: ProjectFolder, plan: Plan, request: PlanRequest) -> Iterator[Note]:
-    """Advise on the replicas of each Ray Serve deployment, and say where its speed comes from."""
+    """Advise on the replicas of each Ray Serve deployment, and say where its speed and its scaling come from."""
     for placement in deployment_placements(plan):
         name = placement.member
         replica = plan.api(str(placement.api)).servers
@@ -127,6 +128,10 @@ def _deployment_notes(project: ProjectFolder, plan: Plan, request: PlanRequest) 
                 f"items, estimated from {profile.source}. Other clients make it look slower, and the saving larger. To "
                 f"time it again, delete {path}.",
             )
+
+    applications = filter(None, [*planned_applications(plan), baseline_application(plan)])
+    for application in {application.model: application for application in applications}.values():
+        yield Note("deployment_scaling", describe_scaling(application))
 
 
 def _unused_gpu_notes(project: ProjectFolder, stages: Stages, plan: Plan, unfit: Collection[str]) -> Iterator[Note]:
