@@ -152,7 +152,7 @@ FIRST_DEFAULTS = """\
 A file without the key `defaults` has the values in the sections above. The guide describes `defaults: 2`, and these
 rules differ too:
 
-- **Audits** are on only under `differs`, as with `monitoring: null`. They recheck 2% of the early answers, for at most
+- **Audits** are on only under `differs`, as with `monitoring: null`. They recheck 2% of the early answers, budgeted at
   2% of the planned cost. A plan of one cheap model has them only if a replica of the reference model needs no further
   node or rent. It has none if that model is hosted, has a log in `data.answers` or scales to zero, or if you write
   `cascade` without placing it.
