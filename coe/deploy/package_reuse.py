@@ -122,12 +122,13 @@ def reuse_packages(
         code: The URIs of its packages, by deployment.
         digests: The result of `content_digests`. A deployment without one is identified by its URI.
         running: The result of `running_envs`.
-        default_env: The application's `runtime_env`, which Ray Serve gives to deployments without a package.
+        default_env: The application's `runtime_env`. A deployment with its own package gets only the variables.
     """
+    default_env = default_env or {}
     uris = {}
     envs = {}
     for name in file_references(plan):
-        env = {} if name in code else dict(default_env or {})
+        env = {} if name in code else dict(default_env)
         uri = env.pop("working_dir", code.get(name))
         digest = digests.get(name, uri or "")
 
@@ -138,7 +139,7 @@ def reuse_packages(
             uri = old_uri
             digest = old_digest
 
-        env["env_vars"] = {**env.get("env_vars", {}), RELEASE_ENV: release_id(), DIGEST_ENV: digest}
+        env["env_vars"] = {**default_env.get("env_vars", {}), RELEASE_ENV: release_id(), DIGEST_ENV: digest}
         envs[name] = env
         if uri is not None:
             uris[name] = uri

@@ -56,6 +56,14 @@ def test_deployments_without_a_package_inherit_the_applications_environment():
     assert all(env["pip"] and env["env_vars"]["HF_HOME"] for env in args["runtime_envs"].values())
 
 
+@pytest.mark.parametrize("packaging", PACKAGING)
+def test_the_applications_variables_reach_models_with_their_own_packages(packaging):
+    built_application = application(PACKAGING[packaging](1), DIGESTS, default_env={"env_vars": {"HF_HOME": "/models"}})
+
+    envs = {d.name: d.ray_actor_options["runtime_env"] for d in built_application.deployments}
+    assert {envs[name]["env_vars"].get("HF_HOME") for name in DIGESTS} == {"/models"}
+
+
 def test_a_digest_follows_the_models_own_files(tmp_path):
     members = tuple(member.model_copy(update={"weights": f"{member.name}.pt"}) for member in PLAN.pool.members)
     plan = PLAN.model_copy(update={"pool": PLAN.pool.model_copy(update={"members": members})})
