@@ -47,12 +47,12 @@ class Cause(NamedTuple):
 
     @property
     def description(self) -> str:
-        """What happened, as a clause."""
+        """A description of the event, as a clause."""
         return _TEXTS.get(self.kind, _UNKNOWN)[0].format(self.subject)
 
     @property
     def remedy(self) -> str:
-        """What the operator can do about it."""
+        """The advice for the operator."""
         return _TEXTS.get(self.kind, _UNKNOWN)[1]
 
     def __str__(self) -> str:

@@ -99,7 +99,7 @@ class RecordedPlan(ActivePlan):
 
 @dataclass(frozen=True)
 class Run:
-    """What each client got, and how long it waited."""
+    """The result and the waiting time of each query."""
 
     results: list[Answer | Unanswered | Overloaded]
     outcomes: list[str]

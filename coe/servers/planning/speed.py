@@ -23,13 +23,13 @@ from coe.types.servers import SpeedRun
 BANDWIDTH_REACHED, FLOPS_REACHED, STEP_OVERHEAD_S = 0.75, 0.6, 0.003
 """The shares of a data sheet's figures that servers reach, and the time of a step beside them."""
 PARALLEL_EFFICIENCY = 0.85
-"""The part of a card's arithmetic that is left each time the cards of a server double."""
+"""The part of a GPU's arithmetic that is left each time the GPUs of a server double."""
 SLOWER_ON_AMD = 2.8
 """vLLM on the MI300X in Argonne's LLM-Inference-Bench, against the same formula."""
 ERROR_FACTORS = (2.0, 0.7)
 """Real times as multiples of estimated ones, at the slow and the fast end of the range."""
 TESTED = ("A100", "H100-80GB", "H200", "GH200", "B200")
-"""Beginnings of the names of the cards on which that range was tested."""
+"""Beginnings of the names of the GPUs on which that range was tested."""
 SLOTS = 256
 """The requests that a server runs at once, unless its command says otherwise."""
 
@@ -66,16 +66,16 @@ class ServerSpeed:
         return replace(self, **{name: getattr(self, name) * factor for name in times})
 
 
-def estimated(size: ModelSize, card: Accelerator, cards: int = 1) -> ServerSpeed | None:
-    """The speed that bandwidth and FLOPs allow; None for a card whose maker does not publish both."""
-    flops, bandwidth = card.peak_flops_per_s("fp16"), card.bandwidth_bytes_per_s
+def estimated(size: ModelSize, gpu: Accelerator, gpus: int = 1) -> ServerSpeed | None:
+    """The speed that bandwidth and FLOPs allow; None for a GPU whose maker does not publish both."""
+    flops, bandwidth = gpu.peak_flops_per_s("fp16"), gpu.bandwidth_bytes_per_s
     if flops is None or bandwidth is None:
         return None
     bytes_each = size.weight_bytes / size.parameters
-    if 0.9 < bytes_each < 1.5 and card.has_fp8:
+    if 0.9 < bytes_each < 1.5 and gpu.has_fp8:
         flops *= 2
-    token_s = 2 * size.active_parameters / (FLOPS_REACHED * flops * cards * PARALLEL_EFFICIENCY ** math.log2(cards))
-    byte_s = 1 / (BANDWIDTH_REACHED * bandwidth * cards)
+    token_s = 2 * size.active_parameters / (FLOPS_REACHED * flops * gpus * PARALLEL_EFFICIENCY ** math.log2(gpus))
+    byte_s = 1 / (BANDWIDTH_REACHED * bandwidth * gpus)
     in_experts = (size.parameters - size.active_parameters) / (1 - size.expert_share or 1)
     speed = ServerSpeed(
         prompt_token_s=token_s,
@@ -85,7 +85,7 @@ def estimated(size: ModelSize, card: Accelerator, cards: int = 1) -> ServerSpeed
         experts_s=in_experts * bytes_each * byte_s,
         expert_share=size.expert_share,
     )
-    return speed.slower(SLOWER_ON_AMD) if card.maker == "AMD" else speed
+    return speed.slower(SLOWER_ON_AMD) if gpu.maker == "AMD" else speed
 
 
 def fitted(runs: Sequence[SpeedRun], prior: ServerSpeed | None = None) -> ServerSpeed:
