@@ -52,6 +52,7 @@ def assumptions(matching: Matching) -> Iterator[str]:
     yield from _autoscaling_notes(matching)
     yield from memory_warnings(matching)
     yield from _size_notes(matching)
+    yield from _other_gpu_warnings(matching)
 
     parts = []
     for node_type, own in matching.nodes.items():
@@ -69,6 +70,16 @@ def assumptions(matching: Matching) -> Iterator[str]:
             "need that node. To include it, add its instance type to `machines` in coe.yaml, and deploy the project "
             "again."
         )
+
+
+def _other_gpu_warnings(matching: Matching) -> Iterator[str]:
+    """Yield a warning for each GPU model that stands in for a planned one."""
+    for node_type, nodes in matching.nodes.items():
+        for model in dict.fromkeys(node.gpu_model for node in nodes if matching.offer_of(node) is None):
+            yield (
+                f"Some nodes have the {model} instead of the {matching.plan.offer(node_type).accelerator} of "
+                f"{node_type}, so their price, speed and memory are NOT as planned. Add their type to `machines`."
+            )
 
 
 def _size_notes(matching: Matching) -> Iterator[str]:

@@ -6,7 +6,8 @@ if it has its whole price, and otherwise a name such as ``g2-standard-24-1gpu`` 
 
 from __future__ import annotations
 
-from collections.abc import Iterator, Sequence
+import re
+from collections.abc import Collection, Iterator, Sequence
 
 from coe.cluster.nodes import Matching, Node, declared_size, possible_offers
 from coe.cost.pods import machine_share, machine_size, pod_offer
@@ -71,6 +72,12 @@ def _name(machine: Offer, gpus: int, cpus: int, share: float, taken: Sequence[st
     if share < 1:
         name += f"-{gpus}gpu" if gpus else f"-{cpus}cpu"
     return f"{name}-{cpus}cpu" if name in taken else name
+
+
+def machine_in_label(label: str, machines: Collection[str]) -> str:
+    """Return the instance type in a node's label. Generated cluster files label a pod with its node type."""
+    machine = re.sub(r"(-\d+gpu)?(-\d+cpu)?$", "", label)
+    return machine if machine in machines and label not in machines else label
 
 
 def offers_by_label(nodes: Sequence[Node], machines: Sequence[Offer], *, can_grow: bool = False) -> list[Offer]:

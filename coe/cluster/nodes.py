@@ -192,6 +192,11 @@ def _has_gpu_of(node: Node, offer: Offer) -> bool:
     return not (is_known and accelerators.is_called(model, node.accelerator))
 
 
+def _without_gpu_model(node: Node) -> Node:
+    labels = {**node.labels, ACCELERATOR_LABEL: node.accelerator}
+    return Node(node.id, node.address, labels, {"GPU": node.gpus, "CPU": node.cpus})
+
+
 def declared_size(node: Node, offer: Offer) -> tuple[int, int]:
     """Return the GPUs and CPUs that a node has of an offer's machine. Declaring more than exist adds nothing."""
     gpus, vcpus = machine_size(offer)
@@ -271,7 +276,7 @@ class Matching:
     """The nodes of a cluster on which each node type of a plan runs.
 
     Nodes without the label `coe.dev/node-type` are used only if those with it are not enough. Of these, nodes of
-    another size than planned come last.
+    another size than planned come later, and those with an unlisted GPU that Ray labels like the planned one come last.
     """
 
     def __init__(
@@ -306,8 +311,14 @@ class Matching:
             own = [n for n in nodes if [offer.node_type for offer in self.possible_offers[n.id]] == [wanted.node_type]]
             labelled = [node for node in own if node.node_type]
             as_planned = [n for n in own if n.node_type or relative_size(n, plan.offer(wanted.node_type)) == 1]
-            enough = (group for group in (labelled, as_planned) if len(group) >= wanted.count)
-            self.nodes[wanted.node_type] = next(enough, own)
+            enough = (group for group in (labelled, as_planned, own) if len(group) >= wanted.count)
+            self.nodes[wanted.node_type] = next(enough, own + self._lookalikes(wanted.node_type, offers))
+
+    def _lookalikes(self, node_type: str, offers: Sequence[Offer]) -> list[Node]:
+        """Return the nodes that match no offer, but would have a node type if only Ray's label counted."""
+        unmatched = (node for node in self.all_nodes if node.gpu_model and not self.possible_offers[node.id])
+        planned = self.plan.offer(node_type)
+        return [node for node in unmatched if possible_offers(_without_gpu_model(node), offers) == [planned]]
 
     def missing(self) -> dict[str, int]:
         """Return the number of nodes that the plan needs beyond those that the cluster has or can add, by type."""

@@ -20,7 +20,7 @@ from ray.serve.schema import ApplicationStatus, DeploymentStatus
 
 from coe.cluster.autoscaler import read_autoscaler
 from coe.cluster.labels import NODE_TYPE_LABEL
-from coe.cluster.node_types import declared_offers, offers_by_label
+from coe.cluster.node_types import declared_offers, machine_in_label, offers_by_label
 from coe.cluster.nodes import HEAD as HEAD
 from coe.cluster.nodes import Matching, Node, living, possible_offers, relative_size
 from coe.cluster.serve_state import serve_details, statuses
@@ -67,9 +67,10 @@ def offers_of_cluster(
     Raises:
         InvalidInput: The instance type of a node, and so its price, is unknown.
     """
+    known = {offer.node_type for offer in (*named, *price_list().offers)}
     with nullcontext() if ray.is_initialized() else connected(address):
-        labels = {entry["Labels"].get(NODE_TYPE_LABEL) for entry in ray.nodes()}
-        nodes = read_nodes()
+        labels = {machine_in_label(entry["Labels"].get(NODE_TYPE_LABEL, ""), known) for entry in ray.nodes()}
+        nodes = [_with_label(node, machine_in_label(node.node_type, known)) for node in read_nodes()]
         can_grow = autoscales and read_autoscaler() is not None
 
     labeled = [offer for offer in price_list().offers if offer.node_type in labels]
@@ -86,13 +87,17 @@ def offers_of_cluster(
     return Prices(offers=tuple(offers))
 
 
+def _with_label(node: Node, node_type: str) -> Node:
+    return replace(node, labels={**node.labels, NODE_TYPE_LABEL: node_type})
+
+
 def _identified_nodes(nodes: Sequence[Node], named: Sequence[Offer], machines: Sequence[Offer]) -> list[Node]:
     """Return the nodes whose instance type is known, each with that type in its label."""
     identified, problems, warnings = [], [], []
     for node in nodes:
         candidates = possible_offers(node, machines if node.node_type else named)
         if len(candidates) == 1:
-            identified.append(replace(node, labels={**node.labels, NODE_TYPE_LABEL: candidates[0].node_type}))
+            identified.append(_with_label(node, candidates[0].node_type))
         elif candidates and all(relative_size(node, offer) < 1 for offer in candidates):
             warnings.append(_unknown_type(node, candidates, nodes))  # it may be a smaller type that is not listed
         elif candidates or node.node_type or not named:

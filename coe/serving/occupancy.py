@@ -31,27 +31,28 @@ def match_connected(plan: Plan, nodes: Sequence[Node], others: Sequence[Offer], 
     return Matching(plan, nodes, others, scaling=scaling, has_autoscaler=has_autoscaler)
 
 
-def connected_nodes(plan_name: str) -> tuple[Node, ...]:
+def connected_nodes(plan_name: str, application: str | None = None) -> tuple[Node, ...]:
     """Return the nodes as they are available to a plan; none if this process is not connected to Ray.
 
     Args:
         plan_name: The plan's name. A running plan of this name is about to be replaced, so its CPUs count as free.
+        application: The only application in which it is replaced, if that is known.
     """
     if not ray.is_initialized():
         return ()
 
-    reserved = reserved_cpus(application_details(needs_serve=False), plan_name)
+    reserved = reserved_cpus(application_details(needs_serve=False), plan_name, application)
     return tuple(replace(node, reserved_cpus=reserved.get(node.id, 0.0)) for node in read_nodes())
 
 
-def reserved_cpus(applications: Mapping[str, Any], plan_name: str) -> dict[str, float]:
-    """Return the CPUs that Serve's applications reserve, by node ID, apart from those that serve the named plan."""
+def reserved_cpus(applications: Mapping[str, Any], plan_name: str, application: str | None = None) -> dict[str, float]:
+    """Return the CPUs that Serve's applications reserve, by node ID, apart from those of the plan that is replaced."""
     reserved: dict[str, float] = defaultdict(float)
-    for application in applications.values():
-        deployments = application.get("deployments", {})
+    for owner, details in applications.items():
+        deployments = details.get("deployments", {})
         replaced = {prefix_of(name) for name, entry in deployments.items() if _plan_name(name, entry) == plan_name}
         for name, deployment in deployments.items():
-            if prefix_of(name) in replaced:
+            if application in (None, owner) and prefix_of(name) in replaced:
                 continue
             options = deployment["deployment_config"].get("ray_actor_options") or {}
             for replica in deployment["replicas"]:

@@ -13,10 +13,12 @@ from coe.cluster.node_types import declared_offers, offers_by_label
 from coe.cluster.nodes import living, possible_offers
 from coe.cost.machines import find_listed
 from coe.cost.price_list import bandwidth_gbit_per_s
+from coe.deploy.manifests.node_selection import node_selection
 from coe.members.devices.assignment import Device
 from coe.serving.device_alert import device_alert
 from coe.serving.inventory import own_gpu_model
 from coe.types import Placement
+from coe.types.kubernetes import KubernetesSettings
 from tests.cluster.nodes_case import node
 from tests.support.nvidia_smi import install_gpus
 
@@ -58,6 +60,14 @@ def test_an_autoscaler_adds_workers_like_the_running_ones_but_no_head():
     offers = declared_offers(living([node("head", cpus=2), node("pod", "A10G")]), machines, can_grow=True)
 
     assert {o.node_type: o.quota for o in offers} == {"m6i.xlarge": None, "m6i.xlarge-2cpu": 1, "g5.12xlarge-1gpu": 8}
+
+
+def test_pods_of_an_owned_server_select_the_kubernetes_label_of_that_server():
+    server = {"vcpus": 12, "memory_gib": 64, "accelerator": "L4", "accelerators_per_node": 2, "usd_per_hour": 1}
+    (pod,) = declared_offers(living([node("pod", "L4")]), coe.machines([{"box": server}]).offers)
+
+    assert pod.node_type == "box-1gpu"
+    assert node_selection(pod, {}, KubernetesSettings())["nodeSelector"] == {"coe.dev/node-type": "box"}
 
 
 def test_pods_for_servers_keep_the_name_in_their_label():

@@ -197,4 +197,18 @@ def test_cpus_of_the_plan_that_is_replaced_count_as_free() -> None:
         "other": application("Echo", {"ray_actor_options": {"num_cpus": 0.25}}),
     }
 
-    assert reserved_cpus(applications, "shop") == {"head": 2.5}
+    assert reserved_cpus(applications, "shop") == reserved_cpus(applications, "shop", "ours") == {"head": 2.5}
+    assert reserved_cpus(applications, "shop", "staging") == {"head": 4.5}
+
+
+@pytest.mark.parametrize("other_gpu", ["A100-80GB", "A100-40GB-MIG-3g.20gb"])
+@pytest.mark.parametrize(("count", "used"), [(1, {"right"}), (2, {"right", "other"})])
+def test_another_gpu_behind_the_same_label_is_a_last_resort_with_a_warning(other_gpu, count, used) -> None:
+    entries = [node("right", "A100", cpus=12), node("other", "A100", cpus=12)]
+    nodes = [replace(n, reported_gpu=other_gpu if n.id == "other" else "A100-40GB") for n in living(entries)]
+
+    matching = Matching(plan_on({"gcp/a2-highgpu-1g": count}, router="a2-highgpu-1g"), nodes)
+
+    assert not matching.missing()
+    assert selected(matching, entries, "a2-highgpu-1g") == used
+    assert (f"{other_gpu} instead of the A100-40GB" in " ".join(node_notes.assumptions(matching))) == ("other" in used)

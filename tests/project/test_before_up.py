@@ -154,7 +154,7 @@ def test_service_listens_publicly_only_with_tokens_and_routers_off_the_head(
     }
     nodes = [head]
     monkeypatch.setattr(ray, "nodes", lambda: nodes)
-    monkeypatch.setattr(target_nodes, "connected_nodes", lambda _: living(nodes))
+    monkeypatch.setattr(target_nodes, "connected_nodes", lambda *_: living(nodes))
     monkeypatch.setattr(ray.util, "get_node_ip_address", lambda: "10.0.0.9")
     monkeypatch.setattr(service.Matching, "missing", lambda _: {})
     monkeypatch.setattr(up, "connected", nullcontext)
@@ -201,7 +201,7 @@ def test_error_lists_missing_and_available_nodes(tmp_path: Path, monkeypatch: py
         for n, node in enumerate(nodes, 1)
     ]
     monkeypatch.setattr(ray, "nodes", lambda: nodes)
-    monkeypatch.setattr(target_nodes, "connected_nodes", lambda _: living(nodes))
+    monkeypatch.setattr(target_nodes, "connected_nodes", lambda *_: living(nodes))
     monkeypatch.setattr(up, "connected", nullcontext)
     use_head_folder(monkeypatch, tmp_path / ".head")
     monkeypatch.setattr(coe.Project, "plan", lambda _: plan)
@@ -312,7 +312,7 @@ def test_failed_deployment_keeps_billing_the_previous_plan(tmp_path: Path, monke
     }
     monkeypatch.setattr(ray, "nodes", lambda: [head])
     monkeypatch.setattr(ray.util, "get_node_ip_address", lambda: "127.0.0.1")
-    monkeypatch.setattr("coe.project.classifiers.serve.target_nodes.connected_nodes", lambda _: service.living([head]))
+    monkeypatch.setattr("coe.project.classifiers.serve.target_nodes.connected_nodes", lambda *_: service.living([head]))
     monkeypatch.setattr(service.Matching, "missing", lambda _: {})
     monkeypatch.setattr(up, "connected", nullcontext)
     use_head_folder(monkeypatch, tmp_path / ".head")

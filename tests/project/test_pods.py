@@ -47,7 +47,7 @@ def project_on(tmp_path, monkeypatch):
         monkeypatch.setattr(service.ray, "nodes", lambda: [{"Labels": node.labels} for node in nodes])
         monkeypatch.setattr(service, "read_nodes", lambda: nodes)
         monkeypatch.setattr(service, "routers_may_be_apart", lambda _: False)
-        monkeypatch.setattr(target_nodes, "connected_nodes", lambda _: nodes)
+        monkeypatch.setattr(target_nodes, "connected_nodes", lambda *_: nodes)
 
         names = listed or machines_of(groups)
         machines = {"cluster": names} if form == "cluster" else names
@@ -138,12 +138,21 @@ def test_a_list_that_fits_no_node_is_not_asked_for_again(project_on):
 
 
 @pytest.mark.parametrize(("form", "version"), [("cluster", 2), ("list", 1)])
-def test_only_a_plan_with_pods_has_a_new_version_and_no_launcher_file(project_on, tmp_path, form, version):
+def test_only_a_plan_with_pods_has_a_new_version_and_a_note_on_its_launcher_file(project_on, tmp_path, form, version):
     project = project_on(HALVES, form, listed=["gcp/g2-standard-24"])
 
     files.write(tmp_path / "plan.yaml", project.plan())
-    write_cluster_files(project, tmp_path / "cluster")
+    notes = write_cluster_files(project, tmp_path / "cluster")
 
     assert yaml.safe_load((tmp_path / "plan.yaml").read_text())["version"] == version
     assert files.read(tmp_path / "plan.yaml", Plan) == project.plan()
-    assert (tmp_path / "cluster/gcp.yaml").exists() == (version == 1)
+    assert "machineType: g2-standard-24\n" in (tmp_path / "cluster/gcp.yaml").read_text()
+    assert ("at 2 times the planned price" in " ".join(notes)) == (version == 2)
+
+
+def test_a_cluster_from_the_files_of_a_plan_with_pods_is_recognized(project_on):
+    project = project_on(HALVES, "cluster", listed=["gcp/g2-standard-24"], label="g2-standard-24-1gpu")
+
+    plan, _ = fit(deployable(project))
+
+    assert plan.node_counts == {"g2-standard-24-1gpu": 2}

@@ -31,7 +31,7 @@ def choose(tmp_path, monkeypatch):
     def choose_on(nodes, *, gpus=(), is_local=False, reserved_cpus=0.0, **settings):
         install_gpus(tmp_path, monkeypatch, gpus)
         cluster = [replace(each, address="10.0.0.1", reserved_cpus=reserved_cpus) for each in living(nodes)]
-        monkeypatch.setattr(target_nodes, "connected_nodes", lambda _: cluster)
+        monkeypatch.setattr(target_nodes, "connected_nodes", lambda *_: cluster)
         monkeypatch.setattr(target_nodes, "default_address", lambda: "10.0.0.1:6379")
         monkeypatch.setattr(target_nodes.service, "own_node_id", lambda: "head")
         monkeypatch.setattr(target_nodes.service, "routers_may_be_apart", lambda _: False)

@@ -462,6 +462,11 @@ def _launcher_notes(plan: AnyPlan, provider: Fields, setup: ClusterSetup, code: 
     if setup.built_image is not None:
         yield f"{file}: the nodes have no registry credentials; for a private image, add them to service.machine_image"
     groups = node_groups(plan)
+    for pod in dict.fromkeys(group.offer for group in groups if group.offer.machine_share < 1):
+        yield (
+            f"{file}: rents a whole {pod.machine_type} for each {pod.node_type}, at {1 / pod.machine_share:.3g} times "
+            "the planned price; to plan whole machines, list their types in `machines` without `cluster`"
+        )
     if provider["type"] == "gcp":
         if setup.project is None:
             yield f"{file}: provider.project_id is empty; {GCP_ACCESS} fills it in"

@@ -264,7 +264,7 @@ def _in_a_pod(serve: dict[str, Any]) -> dict[str, Any]:
 def by_own_label(plan: AnyPlan) -> tuple[str, ...]:
     """Node types whose nodes must carry our own label in Kubernetes, since their offers name no machine that we know."""
     offers = (group.offer for group in node_groups(plan) if provider_names.instance(group.offer) is None)
-    return tuple(dict.fromkeys(offer.part_of or offer.node_type for offer in offers))
+    return tuple(dict.fromkeys(offer.part_of or offer.machine_type for offer in offers))
 
 
 def can_divide_machines(plan: AnyPlan) -> bool:

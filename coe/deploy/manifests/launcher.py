@@ -173,9 +173,6 @@ def _problems(offer: Offer, cloud: str) -> list[Problem]:
         example = "m7i.xlarge" if cloud == provider_names.AWS else "n2-standard-4"
         rule = f"must name one of the provider's instance types, such as {example}"
         return [Problem(f"{where}: instance_type", rule, offer.instance_type or offer.node_type)]
-    if offer.machine_share < 1:
-        rule = "is a part of a machine, but `ray up` rents whole ones"
-        return [Problem(where, rule, remedy="list the instance types in `machines` without `cluster`")]
     if offer.market == "owned":
         return [
             Problem(

@@ -62,7 +62,7 @@ def tolerations(offer: Offer) -> list[Fields]:
 def _selector(offer: Offer) -> dict[str, str]:
     machine = provider_names.instance(offer)
     if machine is None:
-        return {NODE_TYPE_LABEL: offer.part_of or offer.node_type}
+        return {NODE_TYPE_LABEL: offer.part_of or offer.machine_type}
     if provider_names.provider(offer) == provider_names.AZURE:
         # A selector cannot accept either of two labels, so the affinity has them. Overlays add to this field.
         return {OS_LABEL: "linux"}
@@ -93,7 +93,7 @@ def _affinity(offer: Offer, *, is_auto_mode: bool) -> Fields | None:
     # Self-managed clusters on Azure may lack the provider's labels. Ours includes the market.
     if provider_names.provider(offer) == provider_names.AZURE:
         terms = [[_has_label(INSTANCE_LABEL, machine), *term] for term in terms]
-        terms.append([_has_label(NODE_TYPE_LABEL, label_value(offer.node_type))])
+        terms.append([_has_label(NODE_TYPE_LABEL, label_value(offer.machine_type))])
 
     selector = {"nodeSelectorTerms": [{"matchExpressions": term} for term in terms]}
     return {"nodeAffinity": {"requiredDuringSchedulingIgnoredDuringExecution": selector}}

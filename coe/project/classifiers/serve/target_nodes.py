@@ -73,7 +73,7 @@ def choose_target(
 
 
 def _local_target(source: Deployable, notify: Notify) -> Target:
-    nodes = connected_nodes(source.project.name)
+    nodes = connected_nodes(source.plan.name)
     this_node = next(node for node in nodes if node.id == service.own_node_id())
     on_machine = sorted((node for node in nodes if node.address == this_node.address), key=lambda n: not n.is_head)
 
@@ -88,7 +88,8 @@ def match_cluster(source: Deployable, notify: Notify = lambda _: None) -> Matchi
     The result's plan is for the sizes that the nodes declare, and includes the head node if that runs the router.
     """
     plan = source.plan
-    nodes = connected_nodes(plan.name)
+    resolved = source.project.cache.service
+    nodes = connected_nodes(plan.name, None if resolved is None else resolved.application)
     scaling = source.file.service.scaling
     listed = _types_in_cluster(source, nodes)
     matching = match_connected(plan, nodes, listed, scaling)
