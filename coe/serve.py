@@ -157,9 +157,10 @@ def _deploying(
 
 
 def _intent_of(command: RunCommand) -> Intent:
+    without_route = dataclasses.replace(command, route_prefix=None)  # a proposed update must not move its application
     return Intent(
         "deploy",
-        command_for=lambda name: command.text(name=name),
+        command_for=lambda name: without_route.text(name=name),
         address=command.address or default_address(),
         route_prefix=command.route_prefix,
         is_serve_run=True,

@@ -1,7 +1,7 @@
 """Resolves which service a command means. Every command that reaches a cluster calls `resolve_service`.
 
 1. `coe.project.recognition` finds the project's applications.
-2. `--name` chooses among them. Without it, the one with a default name is meant, or else the only one.
+2. `--name` chooses among them. Without it, the one with a default name is meant, or else the one at the route.
 3. The head node's index gives that application its identity, and the index in `.coe` its files.
 """
 
@@ -12,7 +12,7 @@ import time
 import uuid
 from collections.abc import Callable, Mapping
 from contextlib import suppress
-from dataclasses import dataclass, field
+from dataclasses import dataclass, field, replace
 from typing import Literal
 
 from coe.deploy import head_node, local_cluster, served_plans
@@ -43,7 +43,7 @@ log = logging.getLogger("coe")
 
 @dataclass(frozen=True)
 class Intent:
-    """What a command wants with a service. The defaults are those of a report.
+    """A command's purpose and options, as far as they select its service. The defaults are those of a report.
 
     Attributes:
         action: Whether it only reads a service, changes a known one, or may also start a new one.
@@ -105,7 +105,7 @@ def resolve_service(project: ProjectFolder, intent: Intent) -> Identity:
     """
     cluster = head_node.address()
     applications = {name: app.for_project(project.name) for name, app in served_plans.served_applications().items()}
-    recognizer = Recognizer(project, intent.read_pool)
+    recognizer = Recognizer(project, intent.read_pool, intent.route_prefix or stated_route(project))
     matches = _match_applications(project, recognizer, applications, cluster)
     ours = {name: applications[name] for name in _accept(project, applications, matches, intent)}
 
@@ -226,6 +226,13 @@ def stated_route(project: ProjectFolder) -> str | None:
     return settings.route_prefix if "route_prefix" in settings.model_fields_set else None
 
 
+def _implied_route(project: ProjectFolder, intent: Intent) -> str | None:
+    """Return the route at which a command expects its service. Only `coe up` and its services have a default one."""
+    if intent.is_builder or (intent.action == "change" and running(project) is None):
+        return intent.route_prefix or stated_route(project)
+    return project.file.service.route_prefix
+
+
 def _choose_application(
     project: ProjectFolder,
     project_name: str,
@@ -246,6 +253,7 @@ def _choose_application(
     if any(is_default_name(name, project_name) for name in ours):
         return _choose_among(ours, project_name, intent)
     if ours and not (lacks_first or has_stopped_default):
+        intent = replace(intent, route_prefix=_implied_route(project, intent))
         return _undecided(ours, min(ours), intent) if has_only_additional else _choose_among(ours, project_name, intent)
 
     if stopped and intent.action != "deploy":

@@ -46,11 +46,13 @@ class Recognizer:
     Args:
         project: The project.
         read_pool: Returns its models and classes. That may run them, so it is called only if nothing else decides.
+        route_prefix: The route that a flag or `coe.yaml` asks for, if any.
     """
 
-    def __init__(self, project: ProjectFolder, read_pool: Callable[[], Pool] | None = None) -> None:
+    def __init__(self, project: ProjectFolder, read_pool: Callable[[], Pool] | None, route_prefix: str | None) -> None:
         self._project = project
         self._read_pool = read_pool
+        self._route_prefix = route_prefix
         self._state = running(project)
 
     @cached_property
@@ -76,7 +78,8 @@ class Recognizer:
         if has_name and self._shares_model(served.plan["pool"]):
             return Match.SAME
         if has_name:
-            return Match.VERSION if self._is_version_of(served.plan["pool"]) else Match.FOLDER_NAME
+            has_route = served.is_bound or self._route_prefix in (None, served.route_prefix)
+            return Match.VERSION if self._is_version_of(served.plan["pool"], has_route=has_route) else Match.FOLDER_NAME
         if served.is_bound:  # the projects in one application often share models
             return Match.NONE
 
@@ -104,15 +107,18 @@ class Recognizer:
         originals = [Path(entry.deployed_from) for entry in entries if entry.project == name and entry.deployed_from]
         return any((path / FILE).exists() and path.resolve() != folder for path in originals or [folder.parent / name])
 
-    def _is_version_of(self, pool: Mapping[str, Any]) -> bool:
-        """Return whether the project has a new version of one of a pool's models, for the same classes."""
+    def _is_version_of(self, pool: Mapping[str, Any], *, has_route: bool) -> bool:
+        """Return whether the project has new versions of a pool's models, for the same clients."""
         has_model_name = any(member["name"] in self._project.file.models for member in pool["members"])
         if self._pool is None:
-            return has_model_name
+            return has_model_name and has_route
 
         # Public models are often named after their checkpoints, so their names change with them.
         are_public = not (_own_models(pool["members"]) and self._digests(self._pool.members))
-        return (has_model_name or are_public) and set(pool["classes"]) == set(self._pool.classes)
+        if are_public:
+            shared = set(pool["classes"]) & set(self._pool.classes)
+            return 2 * len(shared) > len(pool["classes"])  # a new version may add, drop or rename a class
+        return has_model_name and has_route and _interface(pool) == _interface(self._pool.model_dump())
 
     def _shares_model(self, pool: Mapping[str, Any], earlier: Iterable[str] = ()) -> bool:
         theirs = _own_models(pool["members"])
@@ -170,6 +176,12 @@ def name_of_folder(folder: Path) -> str:
         return read_project(folder).name or folder.name
     except InvalidInput:
         return folder.name
+
+
+def _interface(pool: Mapping[str, Any]) -> tuple[object, ...]:
+    """Return the inputs and classes that a pool's clients rely on."""
+    columns = {column["name"] for column in pool.get("columns", ())}
+    return pool.get("input_dtype", "float32"), tuple(pool["input_shape"]), columns, set(pool["classes"])
 
 
 def _own_models(members: Iterable[Mapping[str, Any]]) -> set[str]:

@@ -24,7 +24,7 @@ from coe.errors import Command, InvalidInput, Problem
 from coe.members.checks.self_check import NO_SAMPLES, Samples
 from coe.project.captured_data import check_captures
 from coe.project.file import FILE
-from coe.project.folder import Notify, ProjectFolder
+from coe.project.folder import Notify, ProjectFolder, log
 from coe.project.load.settings import LEDGER
 from coe.project.model_files import ModelFiles
 from coe.project.running import STATE, RunningService, Where, running
@@ -138,6 +138,11 @@ def change_to(
 def _started(project: ProjectFolder, fleet: Fleet, notify: Notify) -> local_cluster.ClusterState:
     project.cache.make_folder()
     stop_local_cluster(project)  # one that was started for other machines
+
+    if (state := running(project)) is not None:
+        stop = Command("down", "--name", state.application, "--address", state.address)
+        log.warning("the service on %s keeps running, and `coe down` will not stop it. Use: %s", state.address, stop)
+
     count = sum(n.count for n in fleet.nodes)
     notify(f"starting {count} Ray node{'s' if count > 1 else ''} on this machine")
     return local_cluster.up(fleet, project.cache.folder)

@@ -14,7 +14,7 @@ from coe.errors import Command, InvalidInput, Problem, Unavailable, command_appl
 from coe.project.folder import Notify, recall_service
 from coe.project.on_cluster import collect, delete_expired_inputs, follow_environment
 from coe.project.running import STATE, RunningService, running
-from coe.project.stop_requests import describe_process, locked_ahead, reject_several_clusters
+from coe.project.stop_requests import check_cluster_choice, describe_process, locked_ahead
 
 if TYPE_CHECKING:
     from coe.project.folder import ProjectFolder
@@ -31,7 +31,7 @@ def down(project: ProjectFolder, address: str | None = None, notify: Notify = la
     With `--name`, it does not matter which command or clone has deployed the service.
     """
     recall_service(project, address)
-    reject_several_clusters(project, address, "down")
+    check_cluster_choice(project, address, "down")
 
     with locked_ahead(project, address, "down"):
         if address is None:

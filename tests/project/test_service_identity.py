@@ -8,7 +8,9 @@ import pytest
 import coe
 from coe.deploy.cancellation import raise_if_cancelled
 from coe.project import rollout
+from coe.project.classifiers.serve.deployment import resolve_for_deployment
 from coe.project.history import read_history
+from coe.project.identity import Intent
 from coe.report.money import dollars, monthly
 from tests.journeys.commands import attempt, run
 from tests.project.stand_in_cluster import ADDRESS
@@ -88,12 +90,35 @@ def test_down_stops_one_service_and_staging_never_stands_in_for_production(shop,
     assert list(cluster.running) == ["shop"]
 
 
-def test_with_two_clusters_a_change_needs_an_address(shop, cluster):
+def test_up_and_down_mean_the_application_at_the_projects_route(checked, cluster, tmp_path):
+    folder = shutil.copytree(checked, tmp_path / "shop")
+    for name in ("production", "staging"):
+        cluster.serve_run(coe.open(folder), name=name)
+    staging = cluster.running["staging"]
+
+    assert "updating the running application production at / " in release_notes(folder, "new").stderr
+    run(folder, "down")
+    assert cluster.running == {"staging": staging}
+
+
+def test_with_two_clusters_a_plain_command_follows_the_last_up_and_warns(shop, cluster, caplog):
+    cluster.clusters[SECOND] = {}
+    for notes in ("good", "bad"):
+        run(with_notes(shop, notes).folder, "up", "--address", SECOND)
+    first = dict(cluster.running)
+
+    assert coe.open(shop).up(rollback=True).address == SECOND
+    assert [coe.open(shop).down() for _ in range(2)] == [True, False]
+    assert cluster.clusters == {ADDRESS: first, SECOND: {}}
+    assert f"coe down --address {ADDRESS}" in caplog.text
+
+
+def test_with_two_clusters_a_change_by_name_needs_an_address(shop, cluster):
     cluster.clusters[SECOND] = {}
     run(shop, "up", "--address", SECOND)
 
-    assert len(proposed(attempt(shop, "up", "--rollback"))) == 2
-    first, _ = proposed(attempt(shop, "down"))
+    assert len(proposed(attempt(shop, "up", "--rollback", "--name", "shop"))) == 2
+    first, _ = proposed(attempt(shop, "down", "--name", "shop"))
     run(shop, *first)
 
     assert [list(running) for running in cluster.clusters.values()] == [[], ["shop"]]
@@ -108,11 +133,12 @@ def test_ray_address_keeps_down_from_stopping_the_service_of_another_cluster(sho
     assert all(cluster.clusters.values())
 
 
-def test_a_local_trial_leaves_the_clusters_service_running(shop, cluster, monkeypatch):
+def test_a_local_trial_leaves_the_clusters_service_running(shop, cluster, monkeypatch, caplog):
     monkeypatch.setattr(rollout.local_cluster, "up", lambda *_: None)
 
     rollout._started(coe.open(shop), coe.cost.machines.laptop(), print)
 
+    assert f"coe down --name shop --address {ADDRESS}" in caplog.text
     assert list(cluster.running) == ["shop"]
 
 
@@ -136,6 +162,33 @@ def test_another_project_in_a_folder_of_the_same_name_replaces_nothing(shop, clu
     assert (cluster.args, numbers(other)) == (before, [1])
 
 
+@pytest.mark.parametrize("difference", ["flag", "key", "inputs"])
+def test_a_namesake_with_other_models_and_another_route_or_input_replaces_nothing(shop, cluster, clone, difference):
+    other = clone(shop)
+    change_models(other)
+    if difference == "key":
+        edit(other, service={"route_prefix": "/other"})
+    if difference == "inputs":
+        cluster.args["plan"]["pool"]["input_shape"] = [99]
+    before = cluster.running["shop"]
+
+    cluster.serve_run(coe.open(other), route_prefix="/other" if difference == "flag" else None)
+
+    assert (list(cluster.running), cluster.running["shop"]) == (["shop", "default"], before)
+
+
+@pytest.mark.parametrize(("others", "is_update"), [([], True), (["a"], True), (["a", "b"], False)])
+def test_a_service_of_public_models_is_updated_if_most_classes_stay(shop, cluster, clone, others, is_update):
+    pool = cluster.args["plan"]["pool"]
+    pool["classes"] += others
+    for member in pool["members"]:
+        member["model"] = "hub/checkpoint"
+
+    identity = resolve_for_deployment(coe.open(clone(shop)), Intent("deploy"))
+
+    assert (identity.served is not None) == is_update
+
+
 def test_two_similar_projects_that_run_side_by_side_each_update_their_own(shop, cluster, clone):
     other = clone(shop)
     change_models(other)
@@ -147,10 +200,10 @@ def test_two_similar_projects_that_run_side_by_side_each_update_their_own(shop, 
 
 
 def test_serve_run_starts_a_copied_folder_beside_the_original(shop, cluster):
-    said = cluster.serve_run(coe.open(shutil.copytree(shop, shop.with_name("trial"))))
+    said = cluster.serve_run(coe.open(shutil.copytree(shop, shop.with_name("trial"))), route_prefix="/trial")
 
     assert len(cluster.running) == 2
-    assert "To update shop instead" in said
+    assert f"shop instead, use: serve run coe.serve:app --address {ADDRESS} --name shop --non-blocking" in said
 
 
 def test_an_additional_service_has_its_own_part_of_the_store(shop, cluster, tmp_path):

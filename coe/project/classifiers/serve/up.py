@@ -55,7 +55,7 @@ from coe.project.rollout import (
 )
 from coe.project.running import STATE, RunningService, Where, running
 from coe.project.shared_serve import join_serve
-from coe.project.stop_requests import locked_ahead, reject_several_clusters
+from coe.project.stop_requests import check_cluster_choice, locked_ahead
 from coe.storage import files
 from coe.types import Fleet, Plan
 from coe.web.tokens import TokenList
@@ -90,7 +90,7 @@ def up(
     if local:
         project.cache.service = None
     elif switch is not None:
-        reject_several_clusters(project, address, "up", *options)
+        check_cluster_choice(project, address, "up", *options)
 
     with locked_ahead(project, address, "up", *options) if switch == "rollback" else locked(project, "coe up"):
         typed = ["--address", address] if address else []
