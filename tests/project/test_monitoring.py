@@ -82,7 +82,8 @@ def test_one_cheap_model_is_audited_only_on_request_and_at_the_stated_price(tmp_
     project = open_project(tmp_path, ONE_MODEL)
     before = project.check()
     assert before.plan.cascade.members == ("small",)
-    assert NOT_MONITORED in str(before)
+    assert NOT_MONITORED in before.details()
+    assert "Tip: `defaults: 2`" in str(before)
     assert NOT_MONITORED in " ".join(summarise(before.plan, serve(project, 10).records).notes)
 
     project = open_project(tmp_path, f"{ONE_MODEL}monitoring: audits\n")
@@ -198,7 +199,7 @@ def test_one_line_falls_back_to_the_reference_with_its_capacity(tmp_path: Path) 
 
     config = project_serve_config(deployable(project), project.plan(), "local", None)
     assert "audits" not in config["applications"][0]["args"]
-    assert NOT_MONITORED not in str(project.check())
+    assert NOT_MONITORED not in project.check().details()
     assert serve(project, 1000).figures.goodput == 1
 
 
