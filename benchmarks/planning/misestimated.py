@@ -114,7 +114,7 @@ class MisestimatedProject:
 
     def meets_slo(self, plan: Plan, difficulty: float) -> bool:
         """Return whether a plan meets its SLO at the peak load, with the true times."""
-        return verify.judged(plan, self.truth, self.queries(difficulty), plan.workload.latency_s).kept
+        return verify.judged(plan, self.truth, self.queries(difficulty)).kept
 
 
 def _add_calls(sums: CallTotals, items: IntArray, busy_s: FloatArray, scale: float) -> None:

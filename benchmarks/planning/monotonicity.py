@@ -6,9 +6,10 @@
 - A faster model, a lower load or price, a looser SLO or one more instance type never raises the invoice by over 3%,
   and never removes the plan.
 - Twice the load costs at most twice as much, quotas aside.
+- A limit that does not bind, the owner of equal replicas, and names and their order change the invoice by at most 3%.
 
 A pair is the invoice of a seeded project before and after one such edit, so a project gives twelve pairs. Seeds from
-30,000 on draw `hard_projects`.
+30,000 on draw `hard_projects`. Those from 200,000 on draw `mixed_projects`, with six more pairs for the last laws.
 
 With `--months`, the projects autoscale. With `--folders`, they are written as coe.yaml, and `coe` searches and
 certifies their cascades too. Each edit then gets a fresh folder, or one in which the project was planned before.
@@ -31,6 +32,14 @@ import numpy as np
 import coe
 from benchmarks.figures import publish
 from benchmarks.planning.hard_projects import add_profiles_argument, draw_project, kind_of
+from benchmarks.planning.mixed_projects import (
+    FIRST_MIXED_SEED,
+    mixed_kind,
+    mixed_project,
+    with_bandwidth,
+    with_either_owner,
+    with_idle_limits,
+)
 from benchmarks.planning.month_projects import add_month_arguments, month_plan, month_project, month_usd
 from benchmarks.planning.project_folders import EXTRA_MODEL, plan_in_folder
 from benchmarks.planning.resumable import Row, add_resume_arguments, run_seeds
@@ -42,6 +51,7 @@ from coe.scheduler.request import single_model_cascade
 from coe.types import Offer, Prices, Profiles
 
 LAWS = ("faster model", "lower load", "lower price", "looser SLO", "one more type", "twice the load")
+EQUALITIES = ("idle limit", "other owner", "other names")
 OTHER_EDITS = ("machines: aws", "higher quota", "one more model")
 """One more model is no law: it changes the cascades that are tested, so a certificate may be lost by chance."""
 TOLERANCE = 0.03
@@ -58,6 +68,8 @@ class Pair(NamedTuple):
     @property
     def ratio(self) -> float:
         """The cost after the edit, relative to what the law expects at most."""
+        if self.law in EQUALITIES:
+            return max(self.after_usd / self.before_usd, self.before_usd / self.after_usd)
         return self.after_usd / self.before_usd / (2 if self.law == "twice the load" else 1)
 
     @property
@@ -71,13 +83,19 @@ def main() -> None:
     parser = argparse.ArgumentParser(description=__doc__, formatter_class=argparse.RawDescriptionHelpFormatter)
     parser.add_argument("--projects", type=int, default=42)
     parser.add_argument("--first-seed", type=int, default=40_000)
-    parser.add_argument("--laws", nargs="+", choices=(*LAWS, *OTHER_EDITS), default=LAWS)
+    parser.add_argument("--laws", nargs="+", choices=(*LAWS, *EQUALITIES, *OTHER_EDITS))
     parser.add_argument("--folders", choices=("fresh", "edited"))
     parser.add_argument("--json", metavar="OUT")
     add_profiles_argument(parser)
     add_month_arguments(parser)
     add_resume_arguments(parser)
     args = parser.parse_args()
+    is_mixed = args.first_seed >= FIRST_MIXED_SEED
+    args.laws = args.laws or (LAWS + EQUALITIES if is_mixed else LAWS)
+    if is_mixed and (args.months or args.folders):
+        parser.error(f"--months and --folders need a --first-seed below {FIRST_MIXED_SEED}")
+    if not is_mixed and set(args.laws) & set(EQUALITIES):
+        parser.error(f"these laws need a --first-seed of at least {FIRST_MIXED_SEED}")
     if "one more model" in args.laws and not args.folders:
         parser.error("'one more model' needs --folders, because only those search for cascades")
     if args.folders and args.traces:
@@ -94,6 +112,11 @@ def main() -> None:
 
 
 def _measure(seed: int, args: argparse.Namespace) -> Row:
+    if seed >= FIRST_MIXED_SEED:
+        with quiet_solver():
+            pairs = list(compare(mixed_project(seed, args.traces), seed, args.laws))
+        return {"seed": seed, "kind": mixed_kind(seed), "pairs": pairs}
+
     project = draw_project(seed, args.profiles)
     if args.months:
         autoscaled = month_project(seed, args.traces, args.profiles)
@@ -191,6 +214,12 @@ def apply_edit(project: SmallProject, law: str, seed: int) -> tuple[SmallProject
         case "twice the load":
             unlimited = _without_limits(project)
             return unlimited, _with_workload(unlimited, rate_per_s=2 * workload.rate_per_s)
+        case "idle limit":
+            return project, with_idle_limits(project)
+        case "other owner":
+            return with_either_owner(project)
+        case "other names":
+            return project, replace(project, is_renamed=True)
         case "machines: aws":
             return project, replace(project, prices=coe.machines(["aws"]))
         case "higher quota":
@@ -213,7 +242,10 @@ def _with_offer(project: SmallProject, changed: Offer, **changes: float) -> Smal
 
 
 def _without_limits(project: SmallProject) -> SmallProject:
-    """Return the project without quotas and paid nodes."""
+    """Return the project without quotas, bandwidths and paid nodes."""
+    if project.workload.sites is not None and project.workload.sites.links[0].bits_per_s:
+        project = with_bandwidth(project, None)
+
     rented = (offer for offer in project.prices.offers if not offer.paid)
     offers = tuple(offer.model_copy(update={"quota": None, "family_quotas": ()}) for offer in rented)
     return project if offers == project.prices.offers else replace(project, prices=Prices(offers=offers))

@@ -39,15 +39,12 @@ from benchmarks.planning.small_projects import SmallProject
 from coe.cli.console import quiet_solver
 from coe.cost.capacity import holds_gpu_process, replica_gib, routers_needed, service_s
 from coe.cost.node_room import head_gib, usable_gib
-from coe.errors import InvalidInput
-from coe.planner.packing import pack_nodes
 from coe.planner.pins import Pin, Pins
 from coe.planner.plan_builder import build_plan
 from coe.scheduler.acceptance import Judge
 from coe.scheduler.effort import Effort
 from coe.scheduler.fleet import cheapest_fleet
-from coe.simulator.verify import beyond_compiled
-from coe.types import Cascade, Link, Offer, Placement, Plan, PlannedNodes, Prices, Profile, Sites
+from coe.types import Cascade, Link, Offer, Placement, Plan, Prices, Profile, Sites
 from coe.types.hardware import FamilyQuota
 
 MARGIN = 0.05
@@ -256,25 +253,8 @@ def plausible_plans(project: SmallProject, templates: list[Plan], fleet: Fleet, 
         loads = [(workload.rate_per_s * template.stats.calls[member], size) for member, size in sizes.items()]
         if alone_s <= workload.latency_s and routers_needed(workload, loads) <= template.router.replicas:
             plan = template.model_copy(update={"placements": placements})
-            if not beyond_compiled(plan, project.profiles):
+            if plan.workload.sites is None or fits_links(plan):
                 yield plan
-            elif fits_links(plan) and (packed := on_nodes(plan, fleet, router)) is not None:
-                yield packed
-
-
-def on_nodes(plan: Plan, fleet: Fleet, router: Offer) -> Plan | None:
-    """Return a plan with a fleet's nodes, which the simulation of a link's bandwidth needs; None if they lack room."""
-    fields = set(PlannedNodes.model_fields)
-    nodes = tuple(PlannedNodes(count=count, **offer.model_dump(include=fields)) for offer, count in fleet.items())
-    per_node = math.ceil(plan.router.replicas / fleet[router])
-    routers = {"node_type": router.node_type, "vcpus": plan.router.vcpus or 1, "per_node": per_node}
-
-    plan = plan.model_copy(update={"nodes": nodes, "router": plan.router.model_copy(update=routers)})
-    try:
-        pack_nodes(plan)
-    except InvalidInput:
-        return None
-    return plan
 
 
 def largest_fleets(offers: Sequence[Offer], usd_per_hour: float) -> Iterator[Fleet]:

@@ -132,7 +132,7 @@ def benchmark_project(seed: int) -> SmallProject:
     if rng.random() < 0.5:
         project = _with_odd_memory(project, rng)
     if rng.random() < 0.5 and seed % 3:
-        project = _with_link(project, rng)
+        project = with_link(project, rng)
 
     # A tight SLO needs small batches, and so more GPUs.
     slack = rng.uniform(1.5, 5) if seed % 2 else rng.uniform(0.8, 2)
@@ -146,7 +146,7 @@ def _with_odd_memory(project: SmallProject, rng: np.random.Generator) -> SmallPr
     return replace(project, profiles=Profiles(profiles=profiles))
 
 
-def _with_link(project: SmallProject, rng: np.random.Generator) -> SmallProject:
+def with_link(project: SmallProject, rng: np.random.Generator) -> SmallProject:
     """Return the project with CPUs where queries arrive, and GPUs behind a link. Half of the links have a bandwidth."""
     offers = [
         offer.model_copy(update={"site": "cloud"}) for offer in project.prices.offers if offer.accelerators_per_node
@@ -155,7 +155,7 @@ def _with_link(project: SmallProject, rng: np.random.Generator) -> SmallProject:
 
     workload = project.workload
     bytes_per_item = int(10 ** rng.uniform(3, 5))
-    bits_per_s = 8 * bytes_per_item * _escalated_per_s(project) / workload.target_utilisation * rng.uniform(1, 4)
+    bits_per_s = 8 * bytes_per_item * escalated_per_s(project) / workload.target_utilisation * rng.uniform(1, 4)
     link = Link(
         to_site="cloud",
         round_trip_s=workload.latency_s * rng.uniform(0.05, 0.5),
@@ -174,7 +174,7 @@ def _with_family_quota(project: SmallProject, slack: float, rng: np.random.Gener
     offer = gpu_offers[rng.integers(len(gpu_offers))]
     timing = project.profiles.find("large", offer.accelerator).timings[-1]
 
-    gpus = _escalated_per_s(project) * timing.latency_p50_s / timing.batch_size / project.workload.target_utilisation
+    gpus = escalated_per_s(project) * timing.latency_p50_s / timing.batch_size / project.workload.target_utilisation
     nodes = math.ceil(gpus * slack / offer.accelerators_per_node)
     quota = FamilyQuota(family="aws/g*", limit=nodes * offer.accelerators_per_node, unit="GPUs")
     if rng.random() < 0.5:
@@ -182,7 +182,8 @@ def _with_family_quota(project: SmallProject, slack: float, rng: np.random.Gener
     return replace(project, prices=Prices(offers=Account((quota,)).apply(project.prices.offers)))
 
 
-def _escalated_per_s(project: SmallProject) -> float:
+def escalated_per_s(project: SmallProject) -> float:
+    """Return the load on the large model of a project's first cascade."""
     return project.workload.rate_per_s * float(route(project.cascade, TABLE).asked[:, -1].mean())
 
 

@@ -461,8 +461,7 @@ def simulate(
 ) -> None:
     """Simulate the plan and report latency, SLO attainment and cost.
 
-    Exits with code 4 if the plan misses its latency SLO. Scenarios and hosted models use a slower, more detailed
-    engine.
+    Exits with code 4 if the plan misses its latency SLO. Scenarios use a slower, more detailed engine.
 
     \b
     Example:

@@ -1,6 +1,6 @@
 """The capacity and the price of a user's Ray Serve deployment, which is planned like servers that `coe` does not start.
 
-Its profile has one timing: the batch size at which a replica is planned to run.
+Its profile ends with the batch size at which a replica is planned to run.
 """
 
 from __future__ import annotations
@@ -17,15 +17,15 @@ SLO_SHARE = 0.75
 
 
 def planned_timing(seconds: Mapping[int, float], slo_s: float) -> BatchTiming:
-    """Return the batch with the highest throughput within the SLO, or else the fastest.
-
-    A call may have to wait for one batch before its own, as at `coe`'s replicas.
-    """
+    """Return the batch with the highest throughput within the SLO, or else the fastest."""
     in_time = [size for size in sorted(seconds) if IN_FLIGHT_PER_REPLICA * seconds[size] <= SLO_SHARE * slo_s]
     size = max(in_time, key=lambda size: size / seconds[size]) if in_time else min(seconds, key=seconds.__getitem__)
-    return BatchTiming(
-        batch_size=size, latency_p50_s=seconds[size], latency_p99_s=IN_FLIGHT_PER_REPLICA * seconds[size]
-    )
+    return queued_timing(size, seconds[size])
+
+
+def queued_timing(batch_size: int, seconds: float) -> BatchTiming:
+    """Return the timing of a call that may have to wait for one batch before its own, as at `coe`'s replicas."""
+    return BatchTiming(batch_size=batch_size, latency_p50_s=seconds, latency_p99_s=IN_FLIGHT_PER_REPLICA * seconds)
 
 
 def replica_capacity(usd_per_hour: float, timing: BatchTiming, utilization: float) -> RunningServers:
@@ -37,7 +37,8 @@ def full_load_per_s(plan: Plan, placement: Placement) -> float:
     """Return the load that keeps the planned replicas of a deployment busy all the time."""
     replica = plan.api(str(placement.api)).servers
     assert replica is not None
-    return (placement.servers or 1) * replica.rate_per_s / plan.workload.target_utilisation
+    target = placement.target_utilization or plan.workload.target_utilisation
+    return (placement.servers or 1) * replica.rate_per_s / target
 
 
 def with_capacity(price: ApiPrice, replica: RunningServers) -> ApiPrice:

@@ -55,27 +55,6 @@ def with_routers_at(workload: Workload, site: str) -> Workload | None:
     return workload.model_copy(update={"sites": remote, "latency_s": latency_s})
 
 
-def link_waits_s(plan: Plan) -> list[float]:
-    """Return how long each tier's calls may wait for links of limited bandwidth, at the quantile of the SLO."""
-    workload = plan.workload
-    waits_s = [0.0] * len(plan.cascade.tiers)
-    if (sites := workload.sites) is None:
-        return waits_s
-
-    for link in sites.links:
-        item_s = 8 * max(sites.bytes_per_item, sites.bytes_per_answer) / (link.bits_per_s or math.inf)
-        remote = [placement for placement in plan.placements if plan.link(placement) == link]
-        utilization = item_s * workload.rate_per_s * sum(plan.stats.calls[p.member] * p.traffic for p in remote)
-
-        # The members of a tier send their batches at the same time.
-        for number, tier in enumerate(plan.cascade.tiers):
-            items = sum(
-                max((p.expected_batch for p in remote if p.member == name), default=0.0) for name in tier.members
-            )
-            waits_s[number] += _queue_wait_s(items * item_s, utilization, workload.latency_quantile) if items else 0.0
-    return waits_s
-
-
 def _queue_wait_s(transfer_s: float, utilization: float, quantile: float) -> float:
     """Return a bound on a quantile of the wait for a link."""
     if utilization >= 1:

@@ -84,11 +84,11 @@ def interpolate_profile(profile: Profile, sizes: Set[int]) -> Profile:
 # --- Columns ---
 
 
-def column_series(columns: Iterable[Column]) -> dict[Series, list[Column]]:
+def column_series(columns: Iterable[Column], *, with_hosted: bool = False) -> dict[Series, list[Column]]:
     """Group the columns that take batches from the routers by their series, each in order of batch size."""
     series: dict[Series, list[Column]] = {}
     for column in sorted(columns, key=lambda column: column.batch_size):
-        if column.api is None and not column.profile.token_rates:
+        if (with_hosted or column.api is None) and not column.profile.token_rates:
             series.setdefault(column.series, []).append(column)
     return series
 

@@ -7,7 +7,7 @@ import math
 from collections.abc import Iterator, Mapping, Sequence
 from contextlib import suppress
 from dataclasses import dataclass, field, replace
-from typing import NamedTuple
+from typing import Literal, NamedTuple
 
 from coe.cascade.evaluate import mistakes_usd, route, routing_stats, validate_cascade
 from coe.cost.capacity import routers_needed
@@ -34,8 +34,6 @@ from coe.planner.sharing import Groups, sharing_choices, with_group_profiles, wi
 from coe.planner.wider_search import interval_relaxation, solve_widely
 from coe.types import BoolArray, Cascade, CascadeStats, Offer, Pool, PredictedCost, Prices, Profiles, Tier, Workload
 from coe.types.tables import PredictionTable
-
-_INFEASIBLE = "no placement meets the requirements"
 
 OutageCalls = Mapping[str, Mapping[str, float]]
 """For each voter, the calls per query to every other model while it is down."""
@@ -73,6 +71,22 @@ class Acceptance(NamedTuple):
     latency_s: float
     backlog_s: tuple[float, ...]
     summary: str
+
+
+@dataclass(frozen=True)
+class Rejection:
+    """The reason why a candidate has no placement.
+
+    Attributes:
+        cause: ``cost`` if it was searched only up to a price, and ``infeasible`` if no price would help.
+        text: The reason as a phrase.
+    """
+
+    cause: Literal["cost", "infeasible"]
+    text: str
+
+
+NO_PLACEMENT = Rejection("infeasible", "no placement meets the requirements")
 
 
 @dataclass(frozen=True)
@@ -392,7 +406,7 @@ def place_candidate(
     remaining: RemainingTime | None = None,
     *,
     may_add_routers: bool = True,
-) -> PlacedCandidate | str:
+) -> PlacedCandidate | Rejection:
     """Find the cheapest solution of `candidate.problem` within the analytic latency bound.
 
     Args:
@@ -410,14 +424,14 @@ def place_candidate(
     problem = candidate.problem
     bound = lower_bound_usd_per_hour(interval_relaxation(problem))
     if bound is None:
-        return describe_infeasibility(problem)
+        return infeasibility_of(problem)
     if bound > cutoff_usd_per_hour + USD_TOLERANCE:
-        return _describe_cutoff(cutoff_usd_per_hour, problem)
+        return _cutoff_rejection(cutoff_usd_per_hour, problem)
 
     # Ties with the cutoff are allowed, because usage cost decides them.
     solved = solve_widely(problem, cutoff_usd_per_hour + 2 * USD_TOLERANCE, remaining)
     if solved is None:
-        return _describe_cutoff(cutoff_usd_per_hour, problem)
+        return _cutoff_rejection(cutoff_usd_per_hour, problem)
 
     problem, solution = solved
     violations = check(problem, solution)
@@ -430,14 +444,14 @@ def place_candidate(
     if routers <= problem.router_replicas:
         return placed
     if not may_add_routers:
-        return _place_with_larger_batches(placed, cutoff_usd_per_hour, remaining) or _INFEASIBLE
+        return _place_with_larger_batches(placed, cutoff_usd_per_hour, remaining) or NO_PLACEMENT
 
     # Larger batches win at equal cost, because they need fewer processes.
     with_more_routers = _place_with_more_routers(placed, routers, remaining)
-    limit_usd_per_hour = math.inf if isinstance(with_more_routers, str) else with_more_routers.usd_per_hour
+    limit_usd_per_hour = math.inf if isinstance(with_more_routers, Rejection) else with_more_routers.usd_per_hour
     result = _place_with_larger_batches(placed, limit_usd_per_hour, remaining) or with_more_routers
     if isinstance(result, PlacedCandidate) and result.usd_per_hour > cutoff_usd_per_hour + 2 * USD_TOLERANCE:
-        return _describe_cutoff(cutoff_usd_per_hour, problem)
+        return _cutoff_rejection(cutoff_usd_per_hour, problem)
     return result
 
 
@@ -482,7 +496,7 @@ def _place_with_larger_batches(
 
     restricted = replace(placed, problem=replace(problem, columns=columns))
     result = place_candidate(restricted, limit_usd_per_hour, remaining, may_add_routers=False)
-    if isinstance(result, str):
+    if isinstance(result, Rejection):
         return None
 
     # The restricted problem's proof holds for the full problem only if it matches an optimum of that.
@@ -493,11 +507,11 @@ def _place_with_larger_batches(
 
 def _place_with_more_routers(
     placed: PlacedCandidate, routers: int, remaining: RemainingTime | None
-) -> PlacedCandidate | str:
+) -> PlacedCandidate | Rejection:
     """Return the cheapest placement with this number of routers. If it costs more, `placed` gives its lower bound."""
     problem = with_routers(placed.problem, routers, placed.workload)
     result = place_candidate(replace(placed, problem=problem), math.inf, remaining)
-    if isinstance(result, str) or result.usd_per_hour <= placed.usd_per_hour + USD_TOLERANCE:
+    if isinstance(result, Rejection) or result.usd_per_hour <= placed.usd_per_hour + USD_TOLERANCE:
         return result
     return result.with_lower_bound(min(placed.solution.bound_usd_per_hour, result.solution.bound_usd_per_hour))
 
@@ -507,19 +521,23 @@ def describe_invoice(usd_per_hour: float, problem: PlacementProblem) -> str:
     return f"${usd_per_hour:.3f} per hour{' with disks and addresses' if problem.rents else ''}"
 
 
-def _describe_cutoff(cutoff_usd_per_hour: float, problem: PlacementProblem) -> str:
+def _cutoff_rejection(cutoff_usd_per_hour: float, problem: PlacementProblem) -> Rejection:
     if cutoff_usd_per_hour == math.inf:
-        return _INFEASIBLE
-    return f"costs more than {describe_invoice(cutoff_usd_per_hour, problem)}, or {_INFEASIBLE}"
+        return NO_PLACEMENT
+    return Rejection(
+        "cost", f"costs more than {describe_invoice(cutoff_usd_per_hour, problem)}, or {NO_PLACEMENT.text}"
+    )
 
 
-def describe_infeasibility(problem: PlacementProblem) -> str:
+def infeasibility_of(problem: PlacementProblem) -> Rejection:
     """Return a quick reason, without solving: members that fit on no node, or an SLO that no replica can meet."""
     if problem.homeless:
-        return explain_unplaceable_members([problem])
+        return Rejection("infeasible", explain_unplaceable_members([problem]))
 
     min_latency_s = least_latency_s(problem)
     if problem.latency_s < min_latency_s < math.inf:
         sufficient = format_rounded_up(min_latency_s - LATENCY_TOLERANCE_S)
-        return f"needs a latency SLO of at least {sufficient} s instead of {problem.latency_s:g} s"
-    return _INFEASIBLE
+        return Rejection(
+            "infeasible", f"needs a latency SLO of at least {sufficient} s instead of {problem.latency_s:g} s"
+        )
+    return NO_PLACEMENT

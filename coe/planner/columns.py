@@ -37,6 +37,7 @@ from coe.cost.node_room import (
 )
 from coe.errors import InvalidInput, Problem
 from coe.types import Link, Offer, Profile, Sites, TokenLengths, TokenRate, Workload
+from coe.types.plan_parts import deployment_api
 
 _UNLIMITED_PER_S = 1e9
 
@@ -107,6 +108,11 @@ class Column:
     def series(self) -> Series:
         """The key that the column shares with those that differ from it only in their batch size."""
         return Series(self.member, self.offer.node_type, self.on_vcpus, self.share)
+
+    @property
+    def calls_deployment(self) -> bool:
+        """Whether the member is a user's Ray Serve deployment. `servers` is then the number of its replicas."""
+        return self.api == deployment_api(self.member)
 
     @property
     def uses_vcpus(self) -> bool:
@@ -357,6 +363,7 @@ def hosted_columns(
             api=hosted.api,
             servers=hosted.servers,
             idle_usd_per_item=hosted.idle_usd_per_call,
+            min_latency_s=hosted.profile.timings[0].latency_p50_s,
         )
         columns.append(column)
     return columns

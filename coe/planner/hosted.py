@@ -5,13 +5,16 @@
 
 from __future__ import annotations
 
+from collections.abc import Mapping
+from dataclasses import replace
+
 from coe.cost.fees import HOSTED
 from coe.cost.item_work import mean_over_calls
 from coe.cost.model import SECONDS_PER_HOUR
 from coe.cost.tokens import calls_usd
 from coe.errors import InvalidInput, Problem
-from coe.planner.columns import Hosted
-from coe.planner.problem import planned_calls
+from coe.planner.columns import Column, Hosted
+from coe.planner.problem import PlacementProblem, planned_calls
 from coe.types import ApiPrice, BoolArray, Profile, Profiles, Workload
 from coe.types.tables import PredictionTable
 
@@ -54,6 +57,25 @@ def _on_whole_servers(api: ApiPrice, rate_per_s: float, profile: Profile) -> Hos
     servers = api.servers.count_for(rate_per_s)
     usd_per_call = servers * api.servers.usd_per_hour / (SECONDS_PER_HOUR * rate_per_s)
     return Hosted(api.model, usd_per_call, profile, servers, max(0.0, usd_per_call - api.usd_per_call))
+
+
+def application_replicas(problem: PlacementProblem) -> dict[str, int]:
+    """Return the replicas of each member that is a user's Ray Serve deployment."""
+    return {column.member: column.servers for column in problem.columns if column.calls_deployment and column.servers}
+
+
+def with_application_replicas(problem: PlacementProblem, replicas: Mapping[str, int]) -> PlacementProblem:
+    """Return the problem in which such members have more replicas than their load needs. Those add idle time."""
+
+    def resized(column: Column) -> Column:
+        if not column.servers or column.member not in replicas:
+            return column
+
+        fee_usd = column.fee_usd_per_item * replicas[column.member] / column.servers
+        idle_usd = column.idle_usd_per_item + fee_usd - column.fee_usd_per_item
+        return replace(column, servers=replicas[column.member], fee_usd_per_item=fee_usd, idle_usd_per_item=idle_usd)
+
+    return replace(problem, columns=tuple(map(resized, problem.columns))) if replicas else problem
 
 
 def call_usd_from_lengths(api: ApiPrice, workload: Workload | None) -> float:

@@ -4,7 +4,7 @@ from __future__ import annotations
 
 import math
 import re
-from collections.abc import Sequence
+from collections.abc import Iterable, Sequence
 from dataclasses import replace
 
 from coe.cost.capacity import (
@@ -15,7 +15,7 @@ from coe.cost.capacity import (
     service_s,
     thread_speedup,
 )
-from coe.cost.fees import SERVER_HOURS
+from coe.cost.fees import RAY_SERVE, SERVER_HOURS
 from coe.cost.gpu_memory import reservation
 from coe.cost.item_work import replica_work, with_work, work_by_length
 from coe.cost.model import SECONDS_PER_HOUR, node_lines, usage_line
@@ -38,6 +38,7 @@ from coe.planner.columns import Column
 from coe.planner.covered_voters import covered_voters
 from coe.planner.packing import model_nodes
 from coe.types import (
+    ApiPrice,
     Cascade,
     CostLine,
     Member,
@@ -49,7 +50,6 @@ from coe.types import (
     RouterPlacement,
     SolverReport,
 )
-from coe.types.plan_parts import deployment_api
 
 _SHA256 = re.compile(r"[0-9a-f]{64}")
 
@@ -81,7 +81,7 @@ def build_plan(best: PlacedCandidate, inputs: PlanningInputs, solver: SolverRepo
         router=router,
         nodes=nodes,
         offers=tuple(inputs.prices.offer(planned.node_type) for planned in nodes),
-        apis=tuple(inputs.prices.api(model) for model in hosted_models),
+        apis=_api_prices(inputs.prices, hosted_models),
         latency_bound_s=sum(latencies_s[tier] for tier in best.problem.path),
         tier_latency_s=latencies_s,
         backlog_s=() if best.acceptance is None else best.acceptance.backlog_s,
@@ -197,7 +197,7 @@ def _placements(placed: PlacedCandidate, inputs: PlanningInputs) -> tuple[Placem
         colocated = colocated_replicas(problem, solution.replicas, column.offer)
         is_first_member = column.member == placed.cascade.members[0]
         traffic = call_traffic(inputs.workload.sites, column.offer.site, is_first_member=is_first_member)
-        is_deployment = column.api == deployment_api(column.member)
+        target = placed.workload.target_utilisation if column.calls_deployment else problem.target_of(column.member)
 
         placement = Placement(
             member=column.member,
@@ -207,17 +207,18 @@ def _placements(placed: PlacedCandidate, inputs: PlanningInputs) -> tuple[Placem
             api=column.api,
             servers=column.servers,
             batch_size=column.batch_size,
-            calls_at_once=_concurrent_calls(column, is_deployment=is_deployment),
+            calls_at_once=_concurrent_calls(column),
             traffic=min(1.0, sum(flows_per_s) / problem.demand_per_s[column.member]),
             expected_batch=mean_batch[c],
             expected_busy_s=busy_s_per_item(column, flows_per_s, mean_batch[c]) / share,
             full_batch_s=_full_batch_s(column, share),
             utilisation=min(1.0, utilisation(problem, solution, c)),
+            target_utilization=None if target == problem.target_utilisation else target,
             on_vcpus=column.on_vcpus,
             link_traffic=None if column.api else traffic,
             is_covered=column.member in covered_voters(problem, solution.replicas),
             memory_gib=column.memory_gib or None,
-            price_factor=0.0 if is_deployment else column_price_factor(problem, solution, c),
+            price_factor=0.0 if column.calls_deployment else column_price_factor(problem, solution, c),
             shared=shared_models(group, profiles, column.device, share, mean_batch[c]) if group else (),
             work_by_length=work_by_length(work, inputs.sample),
             memory_share=reservation(colocated[c], list(colocated.values())) if c in colocated else None,
@@ -233,9 +234,9 @@ def _full_batch_s(column: Column, share: float) -> float | None:
     return service_s(column.profile, column.batch_size) / share
 
 
-def _concurrent_calls(column: Column, *, is_deployment: bool) -> int | None:
+def _concurrent_calls(column: Column) -> int | None:
     """Return the number of concurrent calls to a hosted model or a language model; None for other models."""
-    if is_deployment:
+    if column.calls_deployment:
         return IN_FLIGHT_PER_REPLICA * (column.servers or 1)
     if column.api is not None:
         return column.batch_size
@@ -275,7 +276,7 @@ def _fee_lines(placed: PlacedCandidate, *, whole_servers: bool = False) -> tuple
         if whole_servers and column.servers:
             usd = SECONDS_PER_HOUR * rate_per_s * column.fee_usd_per_item
             fields = {"quantity": column.servers, "unit_price_usd": usd / column.servers, "usd": usd}
-            kind = "replicas" if column.api == deployment_api(column.member) else "servers"
+            kind = "replicas" if column.calls_deployment else "servers"
             lines.append(CostLine(name=f"{kind}: {column.member}", unit=SERVER_HOURS, **fields))
             continue
 
@@ -312,3 +313,9 @@ def _describe_threads(column: Column) -> str:
     threads = min(int(column.share), MAX_MODEL_THREADS)
     origin = "measured" if threads in measured else f"EXTRAPOLATED from {max(measured)} threads"
     return f"; {threads} threads are {thread_speedup(column.profile, threads):.1f} times as fast as one ({origin})"
+
+
+def _api_prices(prices: Prices, called: Iterable[str]) -> tuple[ApiPrice, ...]:
+    """Return the prices of the called models, and of the other applications, one of which may be the baseline."""
+    applications = [price.model for price in prices.apis if price.provider == RAY_SERVE]
+    return tuple(prices.api(model) for model in dict.fromkeys([*called, *applications]))

@@ -517,7 +517,10 @@ def _all_columns(
 
             if member in hosted:
                 num_classes = len(_class_shares(member, profiles, offers, workload))
-                yield from hosted_columns(member, number, stages, hosted[member], router, num_classes, workload)
+                columns = hosted_columns(member, number, stages, hosted[member], router, num_classes, workload)
+
+                # A deployment is sized for its largest batch, and takes smaller ones only for the tier's other members.
+                yield from columns[-1:] if columns[-1].calls_deployment and len(tier.members) == 1 else columns
 
 
 def _colocatable(offer: Offer, demand_per_s: Mapping[str, float], profiles: Profiles, workload: Workload) -> set[str]:

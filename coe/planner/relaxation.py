@@ -11,11 +11,11 @@ from coe.planner.problem import PlacementProblem
 def without_queues(problem: PlacementProblem) -> PlacementProblem:
     """Return the problem in which a query takes only the time to compute it alone, at the throughput of full batches.
 
-    Batch sizes then make no difference, so each series of columns becomes one. The problem must have only columns that
-    take batches from the routers.
+    Batch sizes then make no difference, so each series of columns becomes one. The problem must have no model with
+    token rates.
     """
     columns = []
-    for series in column_series(problem.columns).values():
+    for series in column_series(problem.columns, with_hosted=True).values():
         column = replace(
             series[-1],
             batch_size=1,

@@ -81,7 +81,7 @@ TABLES: dict[int, tuple[Default, ...]] = {
     1: (),
     2: (
         Default("promise.each_class", "auto", "Certifies the recall of rare classes.", _has_promise),
-        Default("promise.target_utilization", "auto", "Shrinks a fixed fleet's headroom once measured.", _has_promise),
+        Default("promise.target_utilization", "auto", "Shrinks a fleet's headroom once measured.", _has_promise),
         Default("monitoring", "audits", "Rechecks a sample of answers to detect drift.", _allows_audits),
         Default("extra_routers", True, "Adds routers if that saves nodes.", _accepts_remote_clients),
         Default("lazy_advice", True, "Prices looser constraints only on request."),

@@ -320,9 +320,10 @@ def _affordable_replicas(plan: Plan, placement: Placement, scaling: Scaling) -> 
 # --- The policy `reach` ---
 
 
-def target_utilization(plan: Plan, scaling: Scaling) -> float:
-    """Return the share of a replica's full-batch throughput that the policy uses."""
-    return scaling.target_utilization or plan.workload.target_utilisation
+def target_utilization(plan: Plan, scaling: Scaling, placement: Placement | None = None) -> float:
+    """Return the share of a replica's full-batch throughput that the policy uses; by default the highest."""
+    own_target = None if placement is None else placement.target_utilization
+    return scaling.target_utilization or own_target or plan.workload.target_utilisation
 
 
 def work_per_query_s(plan: Plan, placement: Placement) -> float:
@@ -358,7 +359,7 @@ class Sizing:
     @classmethod
     def of(cls, plan: Plan, placement: Placement, scaling: Scaling) -> Sizing:
         """Return the rule for one of a plan's self-hosted placements."""
-        return cls(target_utilization(plan, scaling), _replicas_lost_with_node(plan, placement))
+        return cls(target_utilization(plan, scaling, placement), _replicas_lost_with_node(plan, placement))
 
     def replicas(self, work: FloatArray | float) -> IntArray:
         """Return the replicas for this many replica-seconds of full batches per second, regardless of any bounds."""

@@ -10,6 +10,8 @@ The entry point:
 The cheapest fleet, for a cascade and for a single model alike:
 
     fleet         `cheapest_fleet`: a best-first search over the cascades, between a lower bound and the solver's plan
+    fleet_passes  what each of its passes does with one cascade
+    fleet_state   the best placement so far, and the report on it
     fleet_search  the fleets between those two prices
     fleet_entries the lower bounds, and the order in which the cascades are tried
     layouts       the ways to divide one fleet's devices among the models

@@ -6,18 +6,22 @@ by the same factor, because the margin on throughput is the target utilization.
 
 Both runs hold each replica to its share of a GPU, because Ray may give it busy neighbors. The full simulation then lets
 the processes on each GPU take turns, which shows whether small replicas crowd out a large one.
+
+Each result pools as many runs as it takes to compare it with the SLO (`coe.simulator.pooling`). Only the router's own
+code can run a model with token rates. That is too slow for a search, so the latency bound screens such plans.
 """
 
 from __future__ import annotations
 
 import math
-from collections.abc import Hashable, Iterator, Mapping, Sequence
+from collections.abc import Hashable, Mapping, Sequence
 from dataclasses import replace
+from functools import lru_cache, partial
+from itertools import count
 
 import numpy as np
 
 from coe.cascade.evaluate import Routing, route
-from coe.cost.sites import link_waits_s
 from coe.planner.candidates import Acceptance, PlacedCandidate, PlanningInputs
 from coe.planner.check import latency_faults
 from coe.planner.pins import Pins
@@ -28,17 +32,18 @@ from coe.simulator.arrivals import stream
 from coe.simulator.compiled_run import service_jitter
 from coe.simulator.figures import placements_of
 from coe.simulator.network import Z99, Network, QueryLoad, as_called, items_of, network_of, profile_of
-from coe.types import Placement, Plan, Tier
+from coe.simulator.pooling import MAX_QUERIES, MAX_RUNS, pooled_latency_s
+from coe.types import FloatArray, IntArray, Placement, Plan, Tier
+from coe.types.tables import PredictionTable
 
 Slowdowns = Mapping[str, float]
 """By deployment, the factor by which its batches may take longer than planned. Empty if no margin is needed."""
 
 _MIN_BATCHES = 40
 """A short run lasts as long as this many full batches, so that the queues reach their steady state."""
-_WARM_UP = 0.1
 _BACKLOG_QUANTILE = 0.9995
-_SEED = verify.RUNS
-"""The search does not see the seeds of the full simulation, so it cannot fit a plan to them."""
+_FIRST_SEED = 3
+"""The search has odd seeds and the full simulation even ones, so the search cannot fit a plan to those."""
 
 
 class Judge:
@@ -47,20 +52,18 @@ class Judge:
     Args:
         inputs: The inputs of the plans.
         allows_late: Whether a placement may have `late_deployments`.
-        measures_misses: Whether `lowest_miss_s` covers all runs. Otherwise a simulation ends at its first miss.
 
     Attributes:
         lowest_miss_s: The lowest latency of a placement that failed the full simulation; None if none did.
         has_rejected_late: Whether a placement was rejected for its `late_deployments`, without a simulation.
     """
 
-    def __init__(self, inputs: PlanningInputs, *, allows_late: bool = False, measures_misses: bool = False) -> None:
+    def __init__(self, inputs: PlanningInputs, *, allows_late: bool = False) -> None:
         self._inputs = inputs
         self._allows_late = allows_late
-        self._measures_misses = measures_misses
         self.has_rejected_late = False
         self._routings: dict[tuple[Tier, ...], Routing] = {}
-        self._queries: dict[tuple[float, int], QueryLoad] = {}
+        self._queries = lru_cache(2 * MAX_RUNS)(partial(_draw_queries, inputs.sample))
         self._screened_s: dict[Hashable, float] = {}
         self._acceptances: dict[Hashable, Acceptance | None] = {}
         self.lowest_miss_s: float | None = None
@@ -68,11 +71,11 @@ class Judge:
     # --- The solver's and the search's placements ---
 
     def screen(self, placed: PlacedCandidate) -> float:
-        """Return a placement's latency in one short run, with the margin. This ranks it among similar ones."""
+        """Return a placement's latency in short runs, with the margin. This ranks it among similar ones."""
         key = _performance_key(placed)
         if key not in self._screened_s:
             plan = build_plan(placed, self._inputs)
-            self._screened_s[key] = _latency_s(plan, *next(self._scenarios(plan, _slowdowns(placed, plan))))
+            self._screened_s[key] = self._short_runs_s(plan, _slowdowns(placed, plan))
         return self._screened_s[key]
 
     def accept(self, placed: PlacedCandidate) -> PlacedCandidate | None:
@@ -91,56 +94,70 @@ class Judge:
             self.has_rejected_late = True
             return None
 
-        acceptance = self.test(plan, _slowdowns(placed, plan))
+        acceptance = self.test(plan, _slowdowns(placed, plan), self._screened_s.get(_performance_key(placed)))
         if acceptance is None or not late:
             return acceptance
         return acceptance._replace(summary=f"{acceptance.summary}; {describe_late(late)}")
 
     # --- Plans ---
 
-    def test(self, plan: Plan, slowdowns: Slowdowns) -> Acceptance | None:
-        """Return a plan's results if it meets the SLO. A plan beyond the bound has the slowdown of each deployment."""
-        screened_s = self.latency_s(plan, slowdowns) if slowdowns else 0.0
-        if screened_s > plan.workload.latency_s:
+    def is_fast(self, plan: Plan) -> bool:
+        """Return whether the compiled engine runs a plan. It is fast enough for a search, and needs no nodes."""
+        return not verify.beyond_compiled(plan, self._inputs.profiles)
+
+    def test(self, plan: Plan, slowdowns: Slowdowns, screened_s: float | None = None) -> Acceptance | None:
+        """Return a plan's results if it meets the SLO.
+
+        Args:
+            plan: The plan.
+            slowdowns: Those of all deployments, if the plan is beyond the latency bound.
+            screened_s: The result of `screen`, if it is known.
+        """
+        short_s = self.latency_s(plan, slowdowns, screened_s) if slowdowns else 0.0
+        if short_s > plan.workload.latency_s:
             return None
 
-        lowest_miss_s = self.lowest_miss_s or math.inf
-        give_up_s = lowest_miss_s if self._measures_misses else plan.workload.latency_s
-        verdict = verify.judged(plan, self._inputs.profiles, self._inputs.sample, give_up_s)
+        verdict = verify.judged(plan, self._inputs.profiles, self._inputs.sample)
         if not verdict.kept:
-            self.lowest_miss_s = min(lowest_miss_s, verdict.worst_s)
+            self.lowest_miss_s = min(self.lowest_miss_s or math.inf, verdict.worst_s)
             return None
 
-        stays_s = _backlog_s(*next(self._scenarios(plan, {}))) if slowdowns else ()
-        backlog_s = tuple(stay_s + wait_s for stay_s, wait_s in zip(stays_s, link_waits_s(plan), strict=False))
-        return Acceptance(max(screened_s, verdict.worst_s), backlog_s, str(verdict))
+        backlog_s = _backlog_s(self._network(plan), self._load(plan, _FIRST_SEED)) if slowdowns else ()
+        return Acceptance(max(short_s, verdict.worst_s), backlog_s, str(verdict))
 
-    def latency_s(self, plan: Plan, slowdowns: Slowdowns) -> float:
-        """Return the latency in the worse of two short runs: with the slowdowns, and as planned unless that misses."""
-        worst_s = 0.0
-        for network, load in self._scenarios(plan, slowdowns):
-            worst_s = max(worst_s, _latency_s(plan, network, load))
-            if worst_s > plan.workload.latency_s:
-                break
-        return worst_s
+    def latency_s(self, plan: Plan, slowdowns: Slowdowns, screened_s: float | None = None) -> float:
+        """Return the worse latency in short runs: with the slowdowns, and as planned unless that misses."""
+        slow_s = screened_s or self._short_runs_s(plan, slowdowns)
+        if slow_s > plan.workload.latency_s or max(slowdowns.values(), default=1.0) <= 1:
+            return slow_s
+        return max(slow_s, self._short_runs_s(plan, {}))
 
     def error_factors(self, plan: Plan) -> Slowdowns:
         """Return the slowdowns that the error of the timings alone could cause."""
         return {p.deployment: profile_of(plan, p, self._inputs.profiles).latency_margin for p in plan.placements}
 
-    def _scenarios(self, plan: Plan, slowdowns: Slowdowns) -> Iterator[tuple[Network, QueryLoad]]:
-        network = network_of(plan, self._inputs.profiles, self._inputs.sample).at_fixed_shares()
-        load = self._load(plan)
+    def _short_runs_s(self, plan: Plan, slowdowns: Slowdowns) -> float:
+        if not self.is_fast(plan):
+            return sum(plan.tier_latency_s[tier] for tier in latency_path(plan.stats, plan.workload))
 
+        network = self._network(plan)
         factors = np.array([slowdowns.get(placement.deployment, 1.0) for placement in placements_of(plan)])
-        if factors.max() > 1:
-            # The jitter of an estimate stands for the same error, which must not count twice.
-            sigma = np.maximum(0.0, network.sigma - np.log(factors) / Z99)
-            slow = replace(network, service_s=network.service_s * factors[:, np.newaxis], sigma=sigma)
-            yield slow, replace(load, arrival_s=load.arrival_s * factors.max())
-        yield network, load
 
-    def _load(self, plan: Plan) -> QueryLoad:
+        # The jitter of an estimate stands for the same error, which must not count twice.
+        sigma = np.maximum(0.0, network.sigma - np.log(factors) / Z99)
+        slow = replace(network, service_s=network.service_s * factors[:, np.newaxis], sigma=sigma)
+
+        def run(seed: int) -> FloatArray:
+            load = self._load(plan, seed, factors.max())
+            done_s = compiled_engine.run_totals(slow, load, service_jitter(slow, seed)).done_s
+            return (done_s - load.arrival_s)[int(verify.WARM_UP * len(done_s)) :]
+
+        return pooled_latency_s(map(run, count(_FIRST_SEED, 2)), plan.workload)
+
+    def _network(self, plan: Plan) -> Network:
+        return network_of(plan, self._inputs.profiles, self._inputs.sample).at_fixed_shares()
+
+    def _load(self, plan: Plan, seed: int, slowdown: float = 1.0) -> QueryLoad:
         sample = self._inputs.sample
         tiers = plan.cascade.tiers
         if tiers not in self._routings:
@@ -150,13 +167,15 @@ class Judge:
         # Similar plans get the same queries, so that chance does not decide between them.
         rate_per_s = plan.workload.rate_per_s
         duration_s = min(verify.MIN_S, _MIN_BATCHES * max(placement.full_s for placement in plan.placements))
-        doublings = max(0, math.ceil(math.log2(duration_s * rate_per_s / verify.QUERIES)))
-        queries = min(verify.MAX_QUERIES, verify.QUERIES * 2**doublings)
+        doublings = math.ceil(math.log2(max(1.0, duration_s * rate_per_s / verify.QUERIES)))
 
-        if (rate_per_s, queries) not in self._queries:
-            arrival_s = stream(_SEED, "arrivals").exponential(1 / rate_per_s, queries).cumsum()
-            self._queries[rate_per_s, queries] = QueryLoad(arrival_s, items_of(sample, queries, None, _SEED), routing)
-        return replace(self._queries[rate_per_s, queries], routing=routing)
+        arrivals, items = self._queries(min(MAX_QUERIES, verify.QUERIES * 2**doublings), seed)
+        return QueryLoad(arrivals * (slowdown / rate_per_s), items, routing)
+
+
+def _draw_queries(sample: PredictionTable, queries: int, seed: int) -> tuple[FloatArray, IntArray]:
+    """Return Poisson arrivals at a rate of 1, and the rows that they replay."""
+    return stream(seed, "arrivals").exponential(1.0, queries).cumsum(), items_of(sample, queries, None, seed)
 
 
 def late_deployments(plan: Plan, pins: Pins) -> list[Placement]:
@@ -206,7 +225,7 @@ def _performance_key(placed: PlacedCandidate) -> Hashable:
     gpu_types: dict[str, int] = {}
     for c, replicas in sorted(placed.solution.replicas.items()):
         column = problem.columns[c]
-        speed = (column.batch_size, column.full_per_s, column.latency_s, column.min_latency_s)
+        speed = (column.batch_size, column.full_per_s, column.latency_s, column.min_latency_s, column.servers)
         neighbors = gpu_types.setdefault(column.offer.node_type, len(gpu_types)) if column.shares_gpu else None
         deployments.append((column.member, replicas, placed.solution.flows_per_s[c], speed, neighbors))
 
@@ -214,19 +233,9 @@ def _performance_key(placed: PlacedCandidate) -> Hashable:
     return placed.cascade.tiers, routers, tuple(deployments), tuple(_slowdown_factors(placed))
 
 
-def _latency_s(plan: Plan, network: Network, load: QueryLoad) -> float:
-    first = int(_WARM_UP * len(load.arrival_s))
-    totals = compiled_engine.run_totals(network, load, service_jitter(network, _SEED), float(load.arrival_s[first]))
-    latency_s = float(np.quantile((totals.done_s - load.arrival_s)[first:], plan.workload.latency_quantile))
-
-    # The compiled engine has a link's delay, but not its queue.
-    waits_s = link_waits_s(plan)
-    return latency_s + sum(waits_s[tier] for tier in latency_path(plan.stats, plan.workload))
-
-
 def _backlog_s(network: Network, load: QueryLoad) -> tuple[float, ...]:
     """Return, for each tier, the time within which nearly all of its queries leave it."""
-    outcome = compiled_engine.run(network, load, service_jitter(network, _SEED))
+    outcome = compiled_engine.run(network, load, service_jitter(network, _FIRST_SEED))
 
     # A query leaves a tier when it enters the next one, or is answered. Times are NaN in tiers that it never reaches.
     next_entered_s = np.column_stack([outcome.entered_s[:, 1:], outcome.done_s])

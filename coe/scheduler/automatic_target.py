@@ -1,9 +1,12 @@
-"""`target_utilization: auto`: each model of a fixed fleet keeps the headroom that its measurements leave a need for.
+"""`target_utilization: auto`: each model keeps the headroom that its measurements leave a need for.
 
 A model's time and its share of the queries may each rise by `TOLERANCE` before a check reacts, and its time has a
 measured error. Its replicas must carry all three during the largest measured burst, and meet the SLO with one of them.
 The scheduler adds what random arrivals and the stated failures need, as for any target. Whatever has not been measured
 keeps the default.
+
+The rule is the same for fixed fleets, autoscaled fleets and baselines. Only a trace replaces it, because a replay tests
+the target directly (`coe.scheduler.headroom`).
 """
 
 from __future__ import annotations
@@ -14,6 +17,8 @@ from dataclasses import replace
 
 from coe.errors import Infeasible
 from coe.report.speeds import TOLERANCE
+from coe.router.scaling import target_utilization
+from coe.scheduler.headroom import has_target_from_trace
 from coe.scheduler.request import PlanRequest
 from coe.scheduler.schedule import schedule
 from coe.scheduler.stored_timings import shows_throughput
@@ -32,8 +37,11 @@ Targets = dict[str, float]
 
 def obstacle(request: PlanRequest, observations: Observations | None) -> str:
     """Return the reason why a request keeps the default target, whatever its plan; otherwise an empty string."""
-    if request.scaling is not None:
-        return "an autoscaled service takes its target from a day or more of recorded load, as with `load: ledger`"
+    scaling = request.scaling
+    if scaling is not None and (scaling.policy != "reach" or scaling.target_utilization is not None):
+        return "`service.scaling` has a target of its own"
+    if has_target_from_trace(request):
+        return "the recorded load determines the target"
     if any(pin.replicas for pin in request.pins):
         return "`placement` fixes the number of replicas"
     if request.workload.sites is not None or any(price.servers for price in request.prices.apis):
@@ -41,7 +49,8 @@ def obstacle(request: PlanRequest, observations: Observations | None) -> str:
     if observations is None or not observations.observed_rows:
         return "the service has yet to show a whole daily cycle, with its peak within the planned load"
     if _max_utilization(0.0, request, observations) <= request.workload.target_utilisation:
-        return f"bursts have reached {_burst_factor(request, observations):.1f} times the planned load"
+        of_hour = " of their hour" if scaling else ""
+        return f"bursts have reached {_burst_factor(request, observations):.1f} times the planned load{of_hour}"
     return ""
 
 
@@ -57,10 +66,10 @@ def automatic_targets(request: PlanRequest, observations: Observations | None) -
     targets = {timing.member: _max_utilization(timing.error, request, observations) for timing in by_error}
 
     default = request.workload.target_utilisation
-    at_peak = replace(request.for_price_only(), load=None, progress=None)
+    priced = replace(request.for_price_only(), load=request.load if request.scaling else None, progress=None)
     while targets := {member: target for member, target in sorted(targets.items()) if target > default}:
         try:
-            plan = schedule(replace(at_peak, measured_targets=targets))
+            plan = schedule(replace(priced, measured_targets=targets))
         except Infeasible:
             return {}
 
@@ -80,7 +89,8 @@ def _lowered_targets(plan: Plan, targets: Targets, request: PlanRequest, observa
     """Return lower targets for the models that a plan loads beyond their evidence, or beyond what the SLO allows."""
     default = request.workload.target_utilisation
     raised = [(p, member) for p in plan.placements for member in p.members if member in targets]
-    loads = [(p, member, min(p.utilisation, targets[member])) for p, member in raised if p.utilisation > default]
+    peaks = [(p, member, min(_highest_utilization(plan, p, request), targets[member])) for p, member in raised]
+    loads = [(p, member, utilization) for p, member, utilization in peaks if utilization > default]
 
     unsupported = {}
     for placement, member, utilization in loads:
@@ -94,6 +104,13 @@ def _lowered_targets(plan: Plan, targets: Targets, request: PlanRequest, observa
     busiest = max(utilization for _, _, utilization in loads)
     ceiling = round(busiest - STEP, 2)
     return {member: ceiling for _, member, utilization in loads if utilization > ceiling}
+
+
+def _highest_utilization(plan: Plan, placement: Placement, request: PlanRequest) -> float:
+    """Return a deployment's utilization at the peak, or its target if autoscaling may fill fewer replicas to that."""
+    if request.scaling is None or placement.replicas == 1:
+        return placement.utilisation
+    return target_utilization(plan, request.scaling, placement)
 
 
 def _own_timings(observations: Observations) -> list[ObservedTiming]:
@@ -121,4 +138,4 @@ def _max_utilization(error: float, request: PlanRequest, observations: Observati
 def _meets_slo_with_more_work(plan: Plan, request: PlanRequest, observations: Observations) -> bool:
     rate_per_s = (1 + TOLERANCE) * _burst_factor(request, observations) * plan.workload.rate_per_s
     busier = plan.model_copy(update={"workload": plan.workload.model_copy(update={"rate_per_s": rate_per_s})})
-    return verify.judged(busier, request.profiles, request.sample, plan.workload.latency_s).kept
+    return verify.judged(busier, request.profiles, request.sample).kept

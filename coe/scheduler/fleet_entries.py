@@ -9,8 +9,10 @@ from functools import cached_property
 
 from coe.planner.branch_and_bound import USD_TOLERANCE, lower_bound_usd_per_hour, solve_root
 from coe.planner.candidates import (
+    NO_PLACEMENT,
     Candidate,
     PlacedCandidate,
+    Rejection,
     build_candidate,
 )
 from coe.planner.check import check
@@ -18,8 +20,6 @@ from coe.planner.problem import PlacementProblem, Solution
 from coe.planner.relaxation import without_queues
 from coe.planner.shortlist import shortlisted
 from coe.planner.wider_search import interval_relaxation
-from coe.scheduler.effort import Effort
-from coe.scheduler.fleet_search import can_search_fleets, has_batches_only
 from coe.scheduler.request import PlanRequest
 
 CHEAPER_USD_PER_HOUR = 10 * USD_TOLERANCE
@@ -39,7 +39,8 @@ class Entry:
         precedence: Its rank at equal cost; lower is better.
         bound_usd_per_hour: A lower bound on its rent and fees.
         relaxed: The solution without queues that gives this bound, if `FleetSearch` will follow the solver.
-        result: Its cheapest accepted placement, or the reason why it has none.
+        placed: Its cheapest accepted placement, if it has one.
+        rejection: Otherwise the reason.
         searched_usd_per_hour: The price below which `FleetSearch` has found nothing.
         is_shortlisted: Whether the solver must return for the instance types that its first pass has left out.
     """
@@ -48,7 +49,8 @@ class Entry:
     precedence: tuple[float, int]
     bound_usd_per_hour: float
     relaxed: Solution | None = None
-    result: PlacedCandidate | str = ""
+    placed: PlacedCandidate | None = None
+    rejection: Rejection = NO_PLACEMENT
     searched_usd_per_hour: float = 0.0
     is_shortlisted: bool = False
 
@@ -82,9 +84,9 @@ class Entry:
     @property
     def rank(self) -> tuple[float, ...]:
         """The sort key of its placement, best first."""
-        if isinstance(self.result, str):
+        if self.placed is None:
             return (math.inf,)
-        return self.result.rounded_total_usd_per_hour, *self.precedence, self.result.cost.usd_per_hour_usage
+        return self.placed.rounded_total_usd_per_hour, *self.precedence, self.placed.cost.usd_per_hour_usage
 
 
 def entries_of(request: PlanRequest) -> Iterator[Entry]:
@@ -168,7 +170,5 @@ def may_gain(fitted: Entry, standard: Sequence[Entry]) -> bool:
 
 
 def searches_fleets(problem: PlacementProblem, request: PlanRequest) -> bool:
-    """Return whether `FleetSearch` follows the solver."""
-    if request.effort is Effort.FULL:
-        return has_batches_only(problem)
-    return request.is_simulated and can_search_fleets(problem)
+    """Return whether `FleetSearch` follows the solver. Only the solver divides requests by their token counts."""
+    return request.is_simulated and not any(column.profile.token_rates for column in problem.columns)

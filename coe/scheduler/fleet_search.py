@@ -13,7 +13,7 @@ fleets need no simulation:
 - If a layout misses by more than its other models could gain, so do all with the same replicas of its slowest model.
 
 Queueing does not fit in a linear program, and cuts that steer the solver away from a slow plan can remove the best one.
-This search covers neither hosted models nor LLM servers, so the solver keeps its own retries.
+This search does not cover models with token rates, so the solver keeps its own retries.
 """
 
 from __future__ import annotations
@@ -21,7 +21,7 @@ from __future__ import annotations
 import math
 from bisect import bisect_left
 from collections import defaultdict
-from collections.abc import Hashable, Sequence
+from collections.abc import Callable, Hashable, Iterable, Sequence
 from dataclasses import dataclass, replace
 from functools import cache
 from itertools import chain, combinations
@@ -113,8 +113,8 @@ class FleetSearch:
         self._work = 0
         self._misses: dict[Hashable, list[tuple[Layout, float]]] = defaultdict(list)
 
-        max_fee_usd = max(column.fee_usd_per_item for column in self._problem.columns)
-        self._max_fees_usd_per_hour = SECONDS_PER_HOUR * max_fee_usd * sum(self._problem.demand_per_s.values())
+        self._min_fees_usd_per_hour = _fees_usd_per_hour(self._problem, min)
+        self._optional_fees_usd_per_hour = _fees_usd_per_hour(self._problem, max) - self._min_fees_usd_per_hour
 
         region = root_region(without_queues(self._problem))
         assert region is not None
@@ -137,7 +137,9 @@ class FleetSearch:
             own_layout = self._layouts.of_solution(relaxed.problem, relaxed.solution)
             self._try(nodes, [*self._layouts.best(nodes), own_layout])
 
-        if not all(self._layouts.replica_types.values()):  # a written share needs colocation
+        # Other nodes cannot help if all models are hosted, or if a written share needs colocation.
+        replica_types = self._layouts.replica_types
+        if not replica_types or not all(replica_types.values()):
             return self._best
 
         # Layouts are ranked by latency alone, so they may take too much of a link, or pay too much for it.
@@ -184,7 +186,7 @@ class FleetSearch:
         def passes(count: int) -> bool:
             completed = (*fleet, (machine, count))
             nodes = _nodes(completed)
-            is_too_cheap = self._usd_per_hour(completed) + self._max_fees_usd_per_hour < self._min_usd_per_hour
+            is_too_cheap = self._usd_per_hour(completed) + self._optional_fees_usd_per_hour < self._min_usd_per_hour
             if is_too_cheap or _supply_of(completed).min() < 1:
                 return False
             if not self._is_promising(nodes):
@@ -316,7 +318,8 @@ class FleetSearch:
         return missed_s - gain_s > (1 + _NOISE) * self._problem.latency_s
 
     def _usd_per_hour(self, fleet: _Fleet) -> float:
-        return self._problem.paid_usd_per_hour + sum(count * machine.usd_per_hour for machine, count in fleet)
+        rent_usd = sum(count * machine.usd_per_hour for machine, count in fleet)
+        return self._problem.paid_usd_per_hour + self._min_fees_usd_per_hour + rent_usd
 
     def _affordable(self, fleet: _Fleet, machine: _Machine) -> int:
         """Return the most machines of one type that a fleet can add, within the budget and the quotas."""
@@ -368,7 +371,7 @@ class FleetSearch:
         models together, weighted by their lowest cost, with each pool given to the model that gains most from it.
         """
         problem = self._problem
-        shares = np.zeros((len(groups), 2, len(problem.tier_of)))
+        shares = np.zeros((len(groups), 2, len(self._layouts.replica_types)))
         row_of = {node_type: row for row, group in enumerate(groups) for node_type in group}
 
         for m, (member, types) in enumerate(self._layouts.replica_types.items()):
@@ -404,14 +407,12 @@ class FleetSearch:
         return min([ample, *(quota for name in node_types if (quota := problem.quota[name]) is not None)])
 
 
-def can_search_fleets(problem: PlacementProblem) -> bool:
-    """Return whether the fast simulator supports every placement of a problem."""
-    return has_batches_only(problem) and not problem.link_items_per_s
-
-
-def has_batches_only(problem: PlacementProblem) -> bool:
-    """Return whether the fast simulator can screen every placement. One with a limited link is then slow to confirm."""
-    return all(column.api is None and not column.profile.token_rates for column in problem.columns)
+def _fees_usd_per_hour(problem: PlacementProblem, choose: Callable[[Iterable[float]], float]) -> float:
+    """Return the fees for hosted models and links, if each model pays the chosen one of its columns' fees."""
+    return SECONDS_PER_HOUR * sum(
+        rate_per_s * choose(problem.columns[c].fee_usd_per_item for c in problem.columns_of[member])
+        for member, rate_per_s in problem.demand_per_s.items()
+    )
 
 
 def _at_sites_of(placed: PlacedCandidate, problem: PlacementProblem) -> PlacementProblem | None:

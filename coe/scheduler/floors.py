@@ -4,6 +4,8 @@ from __future__ import annotations
 
 from collections.abc import Mapping
 
+import numpy as np
+
 from coe.router import scaling as policy
 from coe.scheduler.acceptance import Judge
 from coe.simulator.month import fleet_capacity_per_s, resize, running_replicas
@@ -51,6 +53,16 @@ def scaled_down_latency_s(plan: Plan, scaling: Scaling, judge: Judge, *, has_mar
     return 0.0
 
 
+def max_load_per_s(plan: Plan, replicas: Mapping[str, int], scaling: Scaling) -> float:
+    """Return the highest load, up to the peak, for which the policy keeps these replicas."""
+    highest = policy.target_utilization(plan, scaling)
+    usable = {
+        p.deployment: np.array(replicas[p.deployment] * (policy.target_utilization(plan, scaling, p) / highest))
+        for p in plan.placements
+    }
+    return min(plan.workload.rate_per_s, highest * float(fleet_capacity_per_s(plan, usable)))
+
+
 def _smaller_fleets(plan: Plan, scaling: Scaling) -> list[dict[str, int]]:
     """Return the replicas at falling loads, without the planned ones and without repetitions."""
     fleets = [{placement.deployment: placement.replicas for placement in plan.placements}]
@@ -63,9 +75,7 @@ def _smaller_fleets(plan: Plan, scaling: Scaling) -> list[dict[str, int]]:
 
 def _latency_s(plan: Plan, replicas: Mapping[str, int], scaling: Scaling, judge: Judge, *, has_margin: bool) -> float:
     """Simulate a fleet at the highest load for which the policy keeps it."""
-    capacity_per_s = float(fleet_capacity_per_s(plan, replicas))
-    rate_per_s = min(plan.workload.rate_per_s, policy.target_utilization(plan, scaling) * capacity_per_s)
-
+    rate_per_s = max_load_per_s(plan, replicas, scaling)
     workload = plan.workload.model_copy(update={"rate_per_s": rate_per_s})
     fleet = resize(plan, replicas).model_copy(update={"workload": workload})
     return judge.latency_s(fleet, judge.error_factors(plan) if has_margin else {})

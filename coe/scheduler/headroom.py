@@ -10,7 +10,8 @@ target is lowered until it is met.
 
 from __future__ import annotations
 
-from collections.abc import Iterable, Iterator
+import math
+from collections.abc import Collection, Iterable, Iterator
 from dataclasses import dataclass
 from functools import cache
 from typing import NamedTuple
@@ -19,10 +20,12 @@ import numpy as np
 
 from coe.report.money import SAME
 from coe.scheduler.floors import can_choose_floor, with_floor_for_load
+from coe.scheduler.request import PlanRequest
 from coe.simulator import verify
 from coe.simulator.arrivals import poisson, stream
 from coe.simulator.compiled_run import run_compiled
 from coe.simulator.month import Replay, fleet_capacity_per_s, replay_load, resize, resize_for_peak, running_replicas
+from coe.simulator.network import external_capacity_per_s
 from coe.types import FloatArray, Plan, Profiles, Scaling
 from coe.types.loads import Headroom, LoadCurve
 from coe.types.tables import PredictionTable
@@ -57,15 +60,17 @@ class LateShares:
     Attributes:
         capacity_per_s: The capacity of each simulated fleet, in increasing order.
         late: The shares, with a row for each fleet and a column for each of `_UTILIZATIONS`.
+        max_per_s: The capacity of the links and the hosted models, which limits that of every fleet.
     """
 
     capacity_per_s: FloatArray
     late: FloatArray
+    max_per_s: float = math.inf
 
     def late_per_s(self, replay: Replay) -> FloatArray:
         """Return the queries per second that are late or above capacity, for each step of a replay."""
         capacity_per_s = np.maximum(replay.capacity_per_s, 1e-12)
-        utilization = replay.rate_per_s / capacity_per_s
+        utilization = replay.rate_per_s / np.minimum(capacity_per_s, self.max_per_s)
         log_capacity = np.log(capacity_per_s)
 
         late = np.zeros(len(utilization))
@@ -92,7 +97,7 @@ def choose_headroom(
 
     Returns:
         The choice and its result on the second half of the trace. None if the target is not to be chosen: the user has
-        set it, the load is not a trace or is too short, or the fast simulator does not support the plan.
+        set it, the load is not a trace or is too short, or a model has token rates.
     """
     if not can_choose_headroom(plan, load, scaling, profiles):
         return None
@@ -190,12 +195,15 @@ def evaluate_headroom(
 
 
 def can_choose_headroom(plan: Plan, load: LoadCurve, scaling: Scaling, profiles: Profiles) -> bool:
-    """Return whether the target utilization is open, and the trace and the simulator can determine it."""
-    return can_trace_choose_target(load, scaling) and not verify.beyond_compiled(plan, profiles)
+    """Return whether a trace determines the target utilization of a plan's own replicas."""
+    own_models = [placement.member for placement in plan.placements if placement.api is None]
+    return can_trace_choose_target(own_models, load, scaling, profiles)
 
 
-def can_trace_choose_target(load: LoadCurve, scaling: Scaling) -> bool:
-    """Return whether the target utilization is open, and the load is a trace that is long enough to determine it."""
+def can_trace_choose_target(models: Collection[str], load: LoadCurve, scaling: Scaling, profiles: Profiles) -> bool:
+    """Return whether these models' target utilization is open, and the load is a trace that can determine it."""
+    if not models or any(profile.token_rates for profile in profiles.profiles if profile.member in models):
+        return False
     if scaling.policy != "reach" or scaling.target_utilization is not None:
         return False
     if load.kind != "trace" or len(load.rate_per_s) < MIN_BINS or load.duration_s < MIN_DURATION_S:
@@ -204,11 +212,21 @@ def can_trace_choose_target(load: LoadCurve, scaling: Scaling) -> bool:
     return all(half.any() for half in np.array_split(load.rate_per_s, 2))
 
 
+def has_target_from_trace(request: PlanRequest) -> bool:
+    """Return whether a request autoscales under a trace that determines its target utilization."""
+    if request.load is None or request.scaling is None:
+        return False
+
+    models = {member for cascade in request.cascades for member in cascade.members}
+    return can_trace_choose_target(models, request.load, request.scaling, request.profiles)
+
+
 def simulate_late_shares(
     plan: Plan, load: LoadCurve, scaling: Scaling, profiles: Profiles, sample: PredictionTable
 ) -> LateShares:
     """Simulate fleets of increasing size with Poisson arrivals, until one hardly queues, and then the largest."""
     fleets = list(_fleets(plan, load, scaling))
+    max_per_s = external_capacity_per_s(plan, profiles)
     negligible = _NEGLIGIBLE * (1 - plan.workload.latency_quantile)
 
     capacities = []
@@ -219,8 +237,8 @@ def simulate_late_shares(
             continue
 
         capacities.append(capacity_per_s)
-        late.append(_late_by_utilization(fleet, capacity_per_s, profiles, sample))
-    return LateShares(np.array(capacities), np.array(late))
+        late.append(_late_by_utilization(fleet, min(capacity_per_s, max_per_s), profiles, sample))
+    return LateShares(np.array(capacities), np.array(late), max_per_s)
 
 
 def _fleets(plan: Plan, load: LoadCurve, scaling: Scaling) -> Iterator[tuple[float, Plan]]:

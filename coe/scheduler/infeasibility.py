@@ -12,7 +12,8 @@ from coe.planner.branch_and_bound import is_feasible
 from coe.planner.candidates import Candidate, build_candidate, infeasible_problem
 from coe.planner.conflicts import explain_infeasibility, explain_unplaceable_members, list_quotas
 from coe.planner.problem import PlacementProblem
-from coe.scheduler.fleet import FleetResult, cheapest_fleet
+from coe.scheduler.fleet import cheapest_fleet
+from coe.scheduler.fleet_state import FleetResult
 from coe.scheduler.request import PlanRequest
 from coe.types import Offer
 

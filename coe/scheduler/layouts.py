@@ -2,6 +2,7 @@
 
 A beam search takes the models from the lightest to the heaviest. Each gets some of the devices that are left, and
 `coe.scheduler.sizing` ranks the results. The ranking reads only the fleet and the load. The SLO merely ends the list.
+Hosted models take no devices, so every layout starts with them.
 """
 
 from __future__ import annotations
@@ -57,12 +58,12 @@ class Layouts:
     """The layouts of one problem, on any fleet.
 
     Args:
-        problem: The placement problem.
+        problem: The placement problem, in which each model is either hosted or runs on nodes.
         budgets_s: For each tier, the latency that the other tiers can leave it. Slower replicas get no traffic.
         late_shares: For each tier, the share of its queries that may be late.
 
     Attributes:
-        replica_types: By model and pool, the ways to run a replica, with the largest share first.
+        replica_types: By self-hosted model and pool, the ways to run a replica, with the largest share first.
     """
 
     def __init__(self, problem: PlacementProblem, budgets_s: Sequence[float], late_shares: Sequence[float]) -> None:
@@ -76,8 +77,13 @@ class Layouts:
 
         self.replica_types: dict[str, dict[Pool, list[ReplicaType]]] = {member: {} for member in problem.tier_of}
         self._by_series: dict[Series, ReplicaType] = {}
-        for key, columns in sorted(column_series(problem.columns).items(), key=lambda entry: -entry[0].share):
-            if columns[0].min_latency_s <= budgets_s[columns[0].tier]:
+        self._hosted: dict[str, Allotment] = {}
+        series = column_series(problem.columns, with_hosted=True)
+        for key, columns in sorted(series.items(), key=lambda entry: -entry[0].share):
+            if columns[0].api:
+                self._hosted[key.member] = self._sizing[key.member].allotment(((ReplicaType(tuple(columns)), 1),))
+                del self.replica_types[key.member]
+            elif columns[0].min_latency_s <= budgets_s[columns[0].tier]:
                 replica_type = ReplicaType(tuple(columns))
                 self._by_series[key] = replica_type
 
@@ -93,16 +99,18 @@ class Layouts:
     def is_promising(self, nodes: Nodes) -> bool:
         """Return whether a fleet might meet the SLO if each model had all of it."""
         free = self._free_devices(nodes)
-        return free is not None and self._is_within_limit(self._latency_s({}, free))
+        return free is not None and self._is_within_limit(self._latency_s(self._hosted, free))
 
     def best(self, nodes: Nodes) -> list[Layout]:
         """Return a few different layouts of a fleet, with the lowest estimated latency first."""
         free = self._free_devices(nodes)
         if free is None:
             return []
+        if not self.replica_types:
+            return [self._hosted]
 
         *lighter, heaviest = sorted(self.replica_types, key=lambda member: self._weight(member, free))
-        beam = [_Partial(0.0, {}, free)]
+        beam = [_Partial(0.0, self._hosted, free)]
         for member in lighter:
             beam = _narrowed([child for partial in beam for child in self._children(partial, member)])
 
@@ -116,8 +124,9 @@ class Layouts:
         deployments: dict[str, Deployments] = dict.fromkeys(self.replica_types, ())
         for c, count in solution.replicas.items():
             series = problem.columns[c].series
-            deployments[series.member] += ((self._by_series[series], count),)
-        return {member: self._allotment(member, used) for member, used in deployments.items()}
+            if series.member in deployments and series.share:
+                deployments[series.member] += ((self._by_series[series], count),)
+        return self._hosted | {member: self._allotment(member, used) for member, used in deployments.items()}
 
     def is_faster(self, layout: Layout) -> bool:
         """Return whether the slowest model in the layout of a similar problem has a lower estimate in this one."""

@@ -186,8 +186,10 @@ def _with_explanations(best: Option, peak_plan: Plan, options: Sequence[Option])
     """Complete the best option's plan with the options that it beat, and what still holds of the peak plan."""
     plan = best.plan
     rejected = _rejections(best, options)
+    report = peak_plan.solver.model_copy(update={"is_only_feasible": False} if rejected else {})
     if plan.solver is peak_plan.solver:  # at most its floor differs
-        return plan.model_copy(update={"rejected": (*rejected, *(f"At the peak, {text}" for text in plan.rejected))})
+        rejected += tuple(f"At the peak, {text}" for text in plan.rejected)
+        return plan.model_copy(update={"rejected": rejected, "solver": report})
 
     # The peak plan's bound holds for every fleet that serves the peak at the same target utilization or a lower one.
     usd_per_hour = plan.cost.usd_per_hour_allocation
@@ -200,7 +202,7 @@ def _with_explanations(best: Option, peak_plan: Plan, options: Sequence[Option])
     solver = {"status": status, "usd_per_hour": usd_per_hour, "bound_usd_per_hour": bound_usd_per_hour}
 
     changes = {key: getattr(peak_plan, key) for key in ("baseline", "unproven", "cheapest_single")}
-    changes["solver"] = peak_plan.solver.model_copy(update=solver)
+    changes["solver"] = report.model_copy(update=solver)
     changes["rejected"] = rejected
     if plan.cascade.tiers == peak_plan.cascade.tiers and plan.nodes == peak_plan.nodes:
         changes["rejected"] += tuple(f"At the peak, {text}" for text in peak_plan.rejected)

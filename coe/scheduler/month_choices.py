@@ -250,7 +250,7 @@ class ModelChoices:
     def _estimate_floors(self, column: Column) -> Iterator[tuple[int, float]]:
         """Yield the useful floors, each with the latency at the load that fills its replicas to the target."""
         problem = self._problem
-        if self.by_bound or self.tier not in problem.path:
+        if self.by_bound or column.profile.token_rates or self.tier not in problem.path:
             yield 1, max(column.latency_s) if self.tier in problem.path else 0.0
             return
 
@@ -261,7 +261,7 @@ class ModelChoices:
 
         previous_s = math.inf
         without_gain = 0
-        for floor in _FLOORS if can_choose_floor(self.scaling) else (1,):
+        for floor in _FLOORS if can_choose_floor(self.scaling) and not column.api else (1,):
             replicas = max(floor, self.min_replicas)
             rate_per_s = min(self.peak_per_s, replicas * capacity_per_s)
             estimate = estimate_latency(((replica_type, replicas),), rate_per_s, late_share)

@@ -113,7 +113,7 @@ class MonthLayout:
         return None
 
     def at_utilization(self, utilization: float) -> Self:
-        """Return the layout with the replicas for another target. Base deployments and pins keep theirs."""
+        """Return the layout with the replicas for another target. Bases, pins and hosted models keep theirs."""
         problem = self.candidate.problem.at_utilization(utilization)
 
         resized = []
@@ -128,7 +128,7 @@ class MonthLayout:
                 rate_per_s = peak_per_s - sum(capacities_per_s) if is_overflow else traffic * peak_per_s
                 sizing = Sizing(utilization, column.replicas_per_node * problem.needs_spares(member))
                 needed = int(sizing.replicas(rate_per_s / column.full_per_s[0]))
-                is_kept = is_pinned or (has_overflow and not is_overflow)
+                is_kept = is_pinned or column.api is not None or (has_overflow and not is_overflow)
                 counts.append(replicas if is_kept else max(needed, floor and max(floor, problem.min_replicas)))
                 capacities_per_s.append(counts[-1] * problem.capacity_per_s(column))
 
@@ -366,7 +366,7 @@ class _Beam:
         if site.pools == (HOSTED_POOL,):
             return np.ones_like(replicas)
         if problem.needs_spares(model.member):
-            survivors = np.ceil(needed * problem.target_utilisation / SURVIVING_UTILISATION - _ROUNDING)
+            survivors = np.ceil(needed * problem.target_of(model.member) / SURVIVING_UTILISATION - _ROUNDING)
             replicas = np.maximum(replicas, survivors + np.round(1 / table.slot)[:, :, np.newaxis])
 
         if model.min_replicas:

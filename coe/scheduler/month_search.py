@@ -23,6 +23,7 @@ from coe.cost.model import HOURS_PER_MONTH, SECONDS_PER_HOUR, node_lines
 from coe.planner.candidates import Candidate, PlacedCandidate, build_candidate
 from coe.planner.check import latency_faults
 from coe.planner.fitted_shares import with_equal_parts
+from coe.planner.hosted import with_application_replicas
 from coe.planner.pins import Pins
 from coe.planner.plan_builder import build_plan
 from coe.planner.problem import can_run
@@ -30,8 +31,8 @@ from coe.report.money import SAME
 from coe.router.scaling import node_bounds, paid_nodes, replica_bounds
 from coe.scheduler.acceptance import Judge, late_deployments
 from coe.scheduler.effort import Effort
-from coe.scheduler.fleet import UTILIZATION_STEP, cheapest_fleet
-from coe.scheduler.fleet_search import can_search_fleets
+from coe.scheduler.fleet import cheapest_fleet
+from coe.scheduler.fleet_passes import UTILIZATION_STEP
 from coe.scheduler.floors import (
     can_choose_floor,
     scaled_down_latency_s,
@@ -43,14 +44,11 @@ from coe.scheduler.headroom import TARGETS, can_choose_headroom, choose_headroom
 from coe.scheduler.month_layouts import LoadLevels, MonthLayout, list_layouts
 from coe.scheduler.request import PlanRequest
 from coe.simulator.month import Replay, replay_load
-from coe.simulator.verify import beyond_compiled
 from coe.types import Cascade, Plan, RouterPlacement, Scaling
 from coe.types.loads import Headroom, LoadCurve
 
 _MAX_TRIALS = 40
 """The most layouts of one list that are tried."""
-_MAX_SLOW_TRIALS = 3
-"""That limit if only the router's own code can simulate them."""
 _UTILIZATION_STEPS = 4
 _MAX_MISS = 1.5
 """A layout that misses the SLO by a larger factor says no more about similar ones."""
@@ -152,8 +150,7 @@ class MonthSearch:
         if self.scaling.policy == "reach":
             plan = _with_overflows(plan, request.pins)
 
-        can_simulate = request.is_simulated and not beyond_compiled(plan, request.profiles)
-        if plan.backlog_s or (can_simulate and self.load.kind != "constant" and can_choose_floor(self.scaling)):
+        if plan.backlog_s or (request.is_simulated and self.load.kind != "constant" and can_choose_floor(self.scaling)):
             plan = with_simulated_floor(plan, self.scaling, self._judge, has_margin=bool(plan.backlog_s))
 
         self.priced.append(self._option(plan))
@@ -162,6 +159,10 @@ class MonthSearch:
     def _candidates(self, peak_plan: Plan) -> Iterator[Candidate]:
         """Yield each cascade in each cluster. The peak plan's is first, so it wins at about the same cost."""
         request = self.request
+        if request.scaling is None:  # the evidence for a fixed fleet says nothing about bursts at low load
+            request = replace(request, measured_targets={})
+
+        at_peak = {p.member: p.servers for p in peak_plan.placements if p.calls_deployment and p.servers}
         hosted = hosted_model_names(request.pool, request.prices)
         first = next(cascade for cascade in request.cascades if cascade.tiers == peak_plan.cascade.tiers)
 
@@ -169,14 +170,16 @@ class MonthSearch:
             if all(
                 name in hosted or can_run(name, request.profiles, request.prices.offers) for name in cascade.members
             ):
-                # Measured targets are only for fixed fleets.
-                candidate = build_candidate(cascade, replace(request, measured_targets={}))
+                candidate = build_candidate(cascade, request)
+                replicas = at_peak if cascade is first else {}
                 for problem in sorted((candidate.problem, *candidate.other_clusters), key=lambda p: -len(p.shared)):
                     # The beam does not foresee the memory of later models, so it would give the first ones too much.
                     if problem.is_fitted and not problem.fitted_types:  # its other columns cannot be autoscaled
                         continue
                     for variant in filter(None, (with_equal_parts(problem), problem)):
-                        yield replace(candidate, problem=variant, other_clusters=())
+                        yield replace(
+                            candidate, problem=with_application_replicas(variant, replicas), other_clusters=()
+                        )
 
     # --- Layouts ---
 
@@ -189,13 +192,13 @@ class MonthSearch:
             by_bound: Whether layouts must be within the latency bound, and then need no simulation below the peak.
         """
         request = self.request
-        highest = self.scaling.target_utilization or request.workload.target_utilisation
+        needs_bound = by_bound or not request.is_simulated
         is_open = self.scaling.target_utilization is None and request.effort is Effort.FULL
 
         for step in range(_UTILIZATION_STEPS if is_open else 1):
             has_missed = []
             for candidate in candidates:
-                needs_bound = by_bound or not request.is_simulated or not can_search_fleets(candidate.problem)
+                highest = self.scaling.target_utilization or candidate.problem.target_utilisation
                 problem = candidate.problem.at_utilization(highest * UTILIZATION_STEP**step)
                 best, is_limited = self._try_layouts(replace(candidate, problem=problem), best, by_bound=needs_bound)
                 has_missed += [candidate] if is_limited else []
@@ -206,7 +209,7 @@ class MonthSearch:
 
     def _try_layouts(self, candidate: Candidate, best: Option | None, *, by_bound: bool) -> tuple[Option | None, bool]:
         """Return the best option after trying a candidate's layouts, and whether a cheaper layout missed the SLO."""
-        trials_left = _MAX_TRIALS if can_search_fleets(candidate.problem) else _MAX_SLOW_TRIALS
+        trials_left = _MAX_TRIALS
         max_latency_s: dict[Hashable, float] = {}
 
         layouts = list(
@@ -235,7 +238,7 @@ class MonthSearch:
 
     def _screen(self, plan: Plan, placed: PlacedCandidate, *, by_bound: bool) -> float:
         """Return the latency of a short run at the peak, unless that meets the SLO and a smaller fleet does not."""
-        if not self.request.is_simulated or not can_search_fleets(placed.problem):
+        if not self.request.is_simulated:
             return 0.0
 
         peak_s = self._judge.screen(placed)

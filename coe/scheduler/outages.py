@@ -13,7 +13,6 @@ from coe.planner.problem import latency_path
 from coe.router.outages import is_voter
 from coe.scheduler.acceptance import Judge
 from coe.scheduler.request import PlanRequest
-from coe.simulator.verify import beyond_compiled
 from coe.types import SURVIVING_UTILISATION, Cascade, CascadeStats, Placement, Plan
 from coe.types.outages import VoterOutage
 from coe.types.tables import Outputs, PredictionTable
@@ -86,7 +85,7 @@ def _during_outage(plan: Plan, reduced: Cascade, stats: CascadeStats, remaining:
 def _meets_slo(outage: Plan, request: PlanRequest, judge: Judge) -> bool:
     """Return whether a plan meets its SLO in a short simulation, or else by its latency bound."""
     slo_s = outage.workload.latency_s
-    if request.is_simulated and not beyond_compiled(outage, request.profiles):
+    if request.is_simulated:
         return judge.latency_s(outage, {}) <= slo_s
     return sum(outage.tier_latency_s[tier] for tier in latency_path(outage.stats, outage.workload)) <= slo_s
 

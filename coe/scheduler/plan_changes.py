@@ -3,7 +3,7 @@
 from __future__ import annotations
 
 from coe.errors import InvalidInput
-from coe.report.money import SAME, monthly
+from coe.report.money import SAME, fees_usd_per_hour, monthly
 from coe.report.speeds import TOLERANCE
 from coe.scheduler.request import PlanRequest
 from coe.scheduler.trials import untried_type
@@ -27,9 +27,7 @@ def is_needless(plan: Plan, running: Plan, request: PlanRequest) -> bool:
     rate_per_s = (1 + TOLERANCE) ** 2 * running.workload.rate_per_s
     busier = running.model_copy(update={"workload": running.workload.model_copy(update={"rate_per_s": rate_per_s})})
     try:
-        if verify.beyond_compiled(busier, request.profiles):
-            return False
-        verdict = verify.judged(busier, request.profiles, request.sample, busier.workload.latency_s)
+        verdict = verify.judged(busier, request.profiles, request.sample)
     except InvalidInput:  # the project has lost a model or a device
         return False
     return verdict.kept and verdict.busiest <= _MAX_BUSY
@@ -37,7 +35,9 @@ def is_needless(plan: Plan, running: Plan, request: PlanRequest) -> bool:
 
 def _fleet_and_load(plan: Plan) -> tuple[object, ...]:
     nodes = {nodes.node_type: nodes.count for nodes in plan.nodes}
-    return nodes, plan.workload.rate_per_s, plan.workload.latency_s
+    servers = {placement.member: placement.servers for placement in plan.placements if placement.api}
+    fees_usd = round(fees_usd_per_hour(plan), 6)
+    return nodes, servers, fees_usd, plan.workload.rate_per_s, plan.workload.latency_s
 
 
 def missing_evidence(plan: Plan, running: Plan, estimates: Profiles) -> str:

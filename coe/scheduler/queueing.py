@@ -79,7 +79,7 @@ class ReplicaType:
 
     def seconds(self, batch_size: int) -> float:
         """Return the time of a batch, or that of the largest if it exceeds that."""
-        return service_s(self.largest.profile, min(batch_size, self.largest.batch_size)) / self.share
+        return service_s(self.largest.profile, min(batch_size, self.largest.batch_size)) / (self.share or 1.0)
 
     def sizes_within(self, limit_s: float) -> list[int]:
         """Return the sizes in `batch_s` that take no longer than a limit."""
@@ -107,6 +107,12 @@ def estimate_latency(deployments: Deployments, rate_per_s: float, late_share: fl
         burst_size: The size that a burst's batch reaches, even if smaller batches would be faster.
     """
     types = [replica_type for replica_type, _ in deployments]
+    column = types[0].largest
+    if column.calls_deployment:
+        deployments = ((types[0], column.servers or 1),)
+    elif column.api:  # it has no queue, and its largest batch size allows the most calls in flight
+        return Estimate(column.min_latency_s, column.batch_size)
+
     error_factor = max(replica_type.largest.profile.latency_margin for replica_type in types)
     replicas = sum(count for _, count in deployments)
     burst_s = max(replica_type.seconds(burst_size) for replica_type in types) if burst_size > 1 else 0.0

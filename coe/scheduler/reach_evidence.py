@@ -18,7 +18,9 @@ from coe.report import formatting
 from coe.report.reach import MIN_QUERIES, Reach, measure_reach
 from coe.scheduler.corrections import reweighted
 from coe.scheduler.evidence import MIN_TRAFFIC_S, ServedTraffic, awaited_before_falling, latest
-from coe.types import Cascade, Tier
+from coe.scheduler.floors import max_load_per_s
+from coe.simulator.month import running_replicas
+from coe.types import Cascade, Scaling, Tier
 from coe.types.base import significant
 from coe.types.billing import DAY_S
 from coe.types.observations import ObservedReach
@@ -86,11 +88,23 @@ def has_seen_whole_cycle(hours: Sequence[ServedTraffic], sample: PredictionTable
     )
 
 
-def largest_burst_per_s(hours: Sequence[ServedTraffic], planned_per_s: float) -> float:
-    """Return the load in the last week's largest burst, rounded up; 0 if it was within the planned peak."""
-    burst_per_s = max(hour.burst_per_s or 0.0 for hour in latest(hours, WEEK_S))
+def largest_burst_per_s(hours: Sequence[ServedTraffic], planned_per_s: float, scaling: Scaling | None = None) -> float:
+    """Return the load in the last week's largest burst, rounded up; 0 if it was within the planned peak.
+
+    With autoscaling, a burst meets the fleet of its own hour. It counts as the load that would strain the peak's alike.
+    """
+    burst_per_s = max((hour.burst_per_s or 0.0) / _running_share(hour, scaling) for hour in latest(hours, WEEK_S))
     step_per_s = _BURST_STEP * planned_per_s
     return step_per_s * math.ceil(burst_per_s / step_per_s) if burst_per_s > planned_per_s else 0.0
+
+
+def _running_share(hour: ServedTraffic, scaling: Scaling | None) -> float:
+    """Return the part of the peak load that the fleet is sized for at an hour's mean load."""
+    if scaling is None:
+        return 1.0
+
+    replicas = running_replicas(hour.plan, hour.load_per_s, scaling)
+    return max_load_per_s(hour.plan, replicas, scaling) / hour.plan.workload.rate_per_s
 
 
 def _by_cascade(hours: Sequence[ServedTraffic], sample: PredictionTable) -> list[list[ServedTraffic]]:

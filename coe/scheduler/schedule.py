@@ -13,8 +13,9 @@ from coe.planner.plan_builder import build_plan
 from coe.report.money import SAME, monthly_invoice_usd
 from coe.scheduler.baseline import choose_baselines
 from coe.scheduler.budget import plan_within_budget, plan_within_ceiling
-from coe.scheduler.fleet import FleetResult, cheapest_fleet
-from coe.scheduler.headroom import TARGETS, can_trace_choose_target
+from coe.scheduler.fleet import cheapest_fleet
+from coe.scheduler.fleet_state import FleetResult
+from coe.scheduler.headroom import TARGETS, has_target_from_trace
 from coe.scheduler.infeasibility import explain_no_fleet
 from coe.scheduler.monitoring import with_monitoring
 from coe.scheduler.month import with_month
@@ -24,7 +25,6 @@ from coe.scheduler.saving_steps import saving_steps
 from coe.scheduler.sensitivity import cost_at_other_loads, sensitivities
 from coe.scheduler.spare_voters import covering_requests, survives_loss_of_covered_voters, with_covered_voters_pinned
 from coe.scheduler.standbys import with_standbys
-from coe.simulator.verify import beyond_compiled
 from coe.types import Plan
 
 PINNED_UTILIZATIONS = (0.8, 0.95)
@@ -133,9 +133,7 @@ def _widened_fleets(request: PlanRequest) -> Iterator[tuple[PlanRequest, FleetRe
     requests = [request, *(request.with_workload(target_utilisation=target) for target in _pinned_targets(request))]
 
     for widened in requests:
-        fleet = cheapest_fleet(widened, frees_gpus=True)
-        if widened is request or not _has_untunable_target(widened, fleet):
-            yield widened, fleet
+        yield widened, cheapest_fleet(widened, frees_gpus=True)
 
     # An unlisted type is only for routers that outnumber the listed nodes and find no room on them.
     for extended in filter(None, map(PlanRequest.with_router_type, requests)):
@@ -146,7 +144,7 @@ def _widened_fleets(request: PlanRequest) -> Iterator[tuple[PlanRequest, FleetRe
     if (exact := request.without_noise_margin()) is not None:
         fleet = cheapest_fleet(exact, frees_gpus=True)
         if fleet.solver is not None:
-            yield exact, fleet.with_message(NO_MARGIN)
+            yield exact, fleet.with_remark(NO_MARGIN, lacks_margin=True)
 
 
 def _pinned_targets(request: PlanRequest) -> list[float]:
@@ -160,20 +158,9 @@ def _pinned_targets(request: PlanRequest) -> list[float]:
         return []
 
     targets = set(PINNED_UTILIZATIONS)
-    if (
-        request.load is not None
-        and request.scaling is not None
-        and can_trace_choose_target(request.load, request.scaling)
-    ):
+    if has_target_from_trace(request):
         targets.update(TARGETS)
     return sorted(target for target in targets if target > request.workload.target_utilisation)
-
-
-def _has_untunable_target(request: PlanRequest, fleet: FleetResult) -> bool:
-    """Return whether a fleet has one of a trace's targets, although the simulator cannot choose a target for it."""
-    if fleet.best is None or request.workload.target_utilisation in PINNED_UTILIZATIONS:
-        return False
-    return bool(beyond_compiled(build_plan(fleet.best, request), request.profiles))
 
 
 def _peak_plan(request: PlanRequest, best: PlacedCandidate, fleet: FleetResult) -> Plan:

@@ -17,7 +17,6 @@ from coe.planner.problem import PlacementProblem
 from coe.scheduler.acceptance import Judge
 from coe.scheduler.effort import Effort
 from coe.scheduler.fleet import cheaper_fleet, cheapest_fleet
-from coe.scheduler.fleet_search import can_search_fleets
 from coe.scheduler.request import PlanRequest
 from coe.types import LoadPoint, Plan, Sensitivity
 
@@ -63,7 +62,7 @@ def _cheaper_placement(
     load_factor = sum(problem.demand_per_s.values()) / sum(best.problem.demand_per_s.values())
     looser = request.with_workload(latency_s=problem.latency_s, rate_per_s=load_factor * request.workload.rate_per_s)
     placed = replace(best, problem=problem, workload=looser.workload).with_solution(solution)
-    return Judge(looser).accept(placed) if request.is_simulated and can_search_fleets(problem) else placed
+    return Judge(looser).accept(placed) if request.is_simulated else placed
 
 
 def cost_at_other_loads(plan: Plan, request: PlanRequest) -> tuple[LoadPoint, ...]:
@@ -147,8 +146,8 @@ def _calls_hosted_model(request: PlanRequest) -> bool:
 
 
 def _efforts(request: PlanRequest, factor: float, is_exact: bool) -> list[Effort]:
-    """Return the efforts to try in turn. Simulating hosted models or a far higher load would take too long."""
-    if not request.is_simulated or _calls_hosted_model(request):
+    """Return the efforts to try in turn. Simulating a far higher load would take too long."""
+    if not request.is_simulated:
         return [Effort.BOUND]
     if is_exact:
         return [request.effort]

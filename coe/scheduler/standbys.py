@@ -34,7 +34,6 @@ from coe.router.scaling import (
 from coe.scheduler.acceptance import Judge
 from coe.scheduler.floors import with_simulated_floor
 from coe.simulator.network import profile_of
-from coe.simulator.verify import beyond_compiled
 from coe.types import Offer, Placement, Plan, Scaling
 from coe.types.plan_parts import Standby
 from coe.types.quotas import exceeded_limits, family_limits
@@ -119,10 +118,14 @@ class _Search:
         self._demand_per_s = plan.workload.rate_per_s * calls_per_query(plan, self._main.member)
         self._min_replicas = max(1, *(replica_bounds(plan, placement, scaling).minimum for placement in placements))
 
+        # A measured target holds only for the device that was measured.
+        default = inputs.workload.target_utilisation
+        self._own_target = min(default, plan.workload.target_utilisation) if inputs.measured_targets else None
+
     def cheapest(self, earlier: Sequence[Standby]) -> Standby | None:
         """Return the best candidate that meets the SLO, or None if there is none."""
         plan = self._plan
-        can_simulate = not beyond_compiled(plan, self._inputs.profiles)
+        can_simulate = self._judge.is_fast(plan)
         simulations_left = MAX_SIMULATED if can_simulate else 0
 
         tried = set()
@@ -166,7 +169,7 @@ class _Search:
         if any(pin.replicas for pin in pins):
             return
 
-        utilization = target_utilization(plan, self._scaling)
+        utilization = self._own_target or target_utilization(plan, self._scaling)
 
         for offer in filter(self._is_eligible, self._inputs.prices.offers):
             for column in allowed_columns(self._columns(offer), pins):
@@ -230,6 +233,7 @@ class _Search:
             "memory_share": None,
             "on_vcpus": column.on_vcpus,
             "traffic": 0.0,
+            "target_utilization": self._own_target,
             "is_standby": True,
             "is_overflow": False,
             "is_covered": False,

@@ -14,6 +14,9 @@ and a query joins the first tier's queue when its part is done.
 
 The end of a call on a shared GPU depends on later calls (`coe.simulator.shared_gpus`). Such calls wait in a linked list for
 each placement, and their starts and ends are events.
+
+A call to another site first queues for its link. A user's Serve application has ordinary replicas. An API has one for
+every call in flight, which makes it a delay, or one for each connection if those are limited.
 """
 
 from __future__ import annotations
@@ -75,7 +78,7 @@ class EngineTotals:
     """Sums of a run whose calls and times per tier would not fit in memory.
 
     done_s: (queries,).  entered, waited_s: (tiers,), of queries that arrived since the start of counting.  calls, items, busy_s:
-    (placements,), of calls asked since then;  replica_wait_s, service_s: the same, summed over items.
+    (placements,), of calls asked since then;  replica_wait_s, service_s, link_s: the same, summed over items.
     """
 
     done_s: FloatArray
@@ -86,6 +89,7 @@ class EngineTotals:
     busy_s: FloatArray
     replica_wait_s: FloatArray
     service_s: FloatArray
+    link_s: FloatArray
 
 
 def run(network: Network, load: QueryLoad, jitter: FloatArray) -> Outcome:
@@ -139,8 +143,8 @@ def run_totals(network: Network, load: QueryLoad, jitter: FloatArray, since_s: f
 
 def _results(network: Network, load: QueryLoad) -> tuple[FloatArray, FloatArray, FloatArray]:
     """The arrays that every run fills: the end of each query; for each tier, queries and seconds in the queue; for each
-    placement, calls, items, busy seconds, and seconds x items of waiting and of computing."""
-    return np.full(len(load.arrival_s), np.nan), np.zeros((network.tiers, 2)), np.zeros((len(network.replicas), 5))
+    placement, calls, items, busy seconds, and seconds x items of waiting, of computing and on a link."""
+    return np.full(len(load.arrival_s), np.nan), np.zeros((network.tiers, 2)), np.zeros((len(network.replicas), 6))
 
 
 def _arguments(network: Network, load: QueryLoad, jitter: FloatArray) -> tuple[object, ...]:
@@ -168,6 +172,9 @@ def _arguments(network: Network, load: QueryLoad, jitter: FloatArray) -> tuple[o
         np.ascontiguousarray(jitter),
         network.gpu,
         network.time_slices,
+        network.link,
+        network.link_item_s,
+        network.by_item,
         *_initial_state(network, len(load.arrival_s)),
     )
 
@@ -195,7 +202,9 @@ def _initial_state(network: Network, queries: int) -> tuple[object, ...]:
     stations = np.full(len(network.replicas), _NONE, dtype=_STATION)
     processes = np.full(len(network.gpu), _NONE, dtype=_PROCESS)
     busy_on = np.zeros(len(network.gpu), dtype=np.int64)
+    link_free_s = np.zeros(len(network.link))
     return (
+        link_free_s,
         *(joined_s, router_free_s, coming, lane_tier, queue, head, tail, under_way, last_s, alone),
         *(batch_of, batch_count, batch_lane, free_slots, done_times, done_numbers, free_at, credit),
         *(batch_number, next_member, open_calls, to_continue, replied_s, calls, stations, processes, busy_on),
@@ -344,7 +353,8 @@ def _simulate(  # type: ignore[no-untyped-def]
     arrival_s, item, end_tier, asked,
     routers, router_query_s, router_call_s, batch_size, in_flight, at_work, wait_s, staged,
     member_tier, first_placement, first_replica, traffic, hop_s, service_s, item_work, batching_work, jitter,
-    gpu, time_slices,
+    gpu, time_slices, link, link_item_s, by_item,
+    link_free_s,
     joined_s, router_free_s, coming, lane_tier, queue, head, tail, under_way, last_s, alone,
     batch_of, batch_count, batch_lane, free_slots, done_times, done_numbers, free_at, credit,
     batch_number, next_member, open_calls, to_continue, replied_s, calls, stations, processes, busy_on,
@@ -520,6 +530,14 @@ def _simulate(  # type: ignore[no-untyped-def]
                     busy = _seconds_for(work, service_s[p])
                 busy *= jitter[p, call_number % jitters]
 
+                # The link is booked now even for a staged call, since a booking for later would block earlier calls.
+                link_s = 0.0
+                if len(link) > 0 and link_item_s[p] > 0:
+                    link_free_s[link[p]] = max(now, link_free_s[link[p]]) + n * link_item_s[p]
+                    link_s = link_free_s[link[p]] - now
+                    asked_s += link_s
+
+                parts = n if len(by_item) > 0 and by_item[p] else 1
                 start, duration_s = asked_s, 0.0
                 if len(gpu) > 0 and gpu[first_replica[p]] != NO_GPU:
                     call = calls[slot * members + m]
@@ -530,9 +548,10 @@ def _simulate(  # type: ignore[no-untyped-def]
                     has_gpu_change = True
                 else:
                     lane = free_at[first_replica[p] : first_replica[p + 1]]
-                    start, duration_s = max(asked_s, lane[0]), busy
-                    lane[0] = start + busy
-                    _sift_down(lane)
+                    for _ in range(parts):
+                        start, duration_s = max(asked_s, lane[0]), busy
+                        lane[0] = start + busy
+                        _sift_down(lane)
                     replied_s[slot] = max(replied_s[slot], start + busy + hop_s[p])
 
                 if keep:
@@ -544,9 +563,10 @@ def _simulate(  # type: ignore[no-untyped-def]
                 if asked_s >= since_s:
                     by_placement[p, 0] += 1
                     by_placement[p, 1] += n
-                    by_placement[p, 2] += busy
+                    by_placement[p, 2] += parts * busy
                     by_placement[p, 3] += n * (start - asked_s)
                     by_placement[p, 4] += n * duration_s
+                    by_placement[p, 5] += n * link_s
 
             if open_calls[slot] == 0:
                 _push(done_times, done_numbers, pending, replied_s[slot], batch_number[slot])

@@ -99,7 +99,7 @@ def service_jitter(network: Network, seed: int) -> FloatArray:
     return factors
 
 
-@lru_cache(maxsize=8)
+@lru_cache(maxsize=40)
 def _standard_normals(seed: int) -> FloatArray:
     return stream(seed, "service").normal(0.0, 1.0, _JITTERS)
 
@@ -128,7 +128,7 @@ def _tally(
         busy_s=totals.busy_s,
         replica_wait_s=totals.replica_wait_s,
         service_s=totals.service_s,
-        network_s=totals.items * network.hop_s,
+        network_s=totals.items * network.hop_s + totals.link_s,
         rented_usd=sum(n.count * n.usd_per_hour for n in plan.nodes) * duration_s / 3600,
         refused=int(is_rejected.sum()),
         degraded=int((load.routing.degraded[items] & is_answered).sum()),
@@ -155,7 +155,7 @@ def records_of(plan: Plan, table: PredictionTable, run: CompiledRun) -> Iterator
             share=p.billed_share,
             items=int(calls.items[i]),
             start_s=float(calls.asked_s[i]),
-            busy_s=float(calls.busy_s[i]),
+            busy_s=0.0 if p.calls_api else float(calls.busy_s[i]),
             fee_usd=int(calls.items[i]) * fees[calls.placement[i]],
         )
         yield from split_call(call, p)

@@ -86,7 +86,8 @@ class Members:
         rng = stream(self._seed, f"service of {placement.deployment} {placement.share:g}")
         station = station_of(plan, placement, self._profiles, rng, self._table)
         if placement.api:
-            station.replicas.append(SimulatedReplica(station, 0, is_up=True))
+            replicas = 1 if placement.calls_api else placement.servers or 1
+            station.replicas += [SimulatedReplica(station, 0, is_up=True) for _ in range(replicas)]
         link, sites = plan.link(placement), plan.workload.sites
         if link is not None and sites is not None:
             self._far[station] = link, sites

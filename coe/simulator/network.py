@@ -3,7 +3,8 @@
 from __future__ import annotations
 
 import math
-from collections.abc import Sequence
+from collections import defaultdict
+from collections.abc import Hashable, Sequence
 from dataclasses import dataclass, field, replace
 from typing import NamedTuple
 
@@ -22,6 +23,7 @@ from coe.router.admission import Admission
 from coe.simulator.arrivals import stream
 from coe.simulator.shared_gpus import TimeSlice, assign_gpus
 from coe.types import BoolArray, FloatArray, IntArray, Placement, Plan, Profile, Profiles
+from coe.types.base import ExtendedDataclass
 from coe.types.tables import PredictionTable
 
 HOP_PART = 0.5
@@ -30,7 +32,7 @@ Z99 = 2.326
 
 
 @dataclass(frozen=True)
-class Network:
+class Network(ExtendedDataclass):
     """Tiers in a row; placements of all members one after the other.
 
     batch_size, in_flight, at_work: (tiers,); at most `in_flight` batches are in flight, and one that is not half full is sent
@@ -48,6 +50,10 @@ class Network:
     time_slices: (placements, 2), the `TimeSlice` of those on shared GPUs.
 
     admissions: the initial state of admission in each tier; empty if every query is queued.
+
+    link: (placements,), the number of the link that a call queues for.  link_item_s: (placements,), the time for which
+    an item occupies it; 0 without a limit.  by_item: (placements,), whether each item of a call takes a replica of its
+    own, as a request takes one of an API's connections. These three may be empty if no placement needs them.
     """
 
     batch_size: IntArray
@@ -70,6 +76,9 @@ class Network:
     gpu: IntArray = field(default_factory=lambda: np.empty(0, dtype=np.int64))
     time_slices: FloatArray = field(default_factory=lambda: np.empty((0, 0)))
     admissions: tuple[Admission, ...] = ()
+    link: IntArray = field(default_factory=lambda: np.empty(0, dtype=np.int64))
+    link_item_s: FloatArray = field(default_factory=lambda: np.empty(0))
+    by_item: BoolArray = field(default_factory=lambda: np.empty(0, dtype=np.bool_))
 
     def __post_init__(self) -> None:
         for array in (self.batch_size, self.in_flight, self.at_work, self.replicas):
@@ -138,9 +147,9 @@ def network_of(plan: Plan, profiles: Profiles, table: PredictionTable | None = N
     for p, replica in zip(placements, replicas, strict=True):
         needed = batch_size[next(t for t, tier in enumerate(plan.cascade.tiers) if p.member in tier.members)]
         tables.append(service_times(p, replica.profile, needed, np.arange(largest + 1)))
-        link = plan.link(p)
-        round_trip_s = link_delay_s(plan.workload.sites, link, max(1, round(p.expected_batch)))
-        hops.append(HOP_PART * replica.profile.hop_p99_s + round_trip_s)
+        batch = max(1, round(p.expected_batch))
+        delay_s = link_delay_s(plan.workload.sites, plan.link(p), batch) - batch * _link_item_s(plan, p)
+        hops.append(HOP_PART * replica.profile.hop_p99_s + delay_s)
 
     item_work = batching_work = np.empty((0, 0))
     if is_sized and table is not None:
@@ -148,6 +157,8 @@ def network_of(plan: Plan, profiles: Profiles, table: PredictionTable | None = N
         batching_work = np.array([_batching_work([p for own in tier for p in own], table) for tier in placed])
 
     slices = [time_slice_of(plan, placement, profiles) for placement in placements]
+    links = [plan.link(placement) for placement in placements]
+    max_calls = plan.router.replicas * max(slots)
     starts = np.cumsum([0, *(len(own) for own in by_member)])
     return Network(
         batch_size=np.array(batch_size, dtype=np.int64),
@@ -157,7 +168,7 @@ def network_of(plan: Plan, profiles: Profiles, table: PredictionTable | None = N
         staged=np.array(staged),
         member_tier=np.array([t for t, tier in enumerate(placed) for _ in tier], dtype=np.int64),
         first_placement=starts.astype(np.int64),
-        replicas=np.array([p.replicas for p in placements], dtype=np.int64),
+        replicas=np.array([servers_of(plan, p) or max_calls for p in placements], dtype=np.int64),
         traffic=np.array([p.traffic for p in placements]),
         hop_s=np.array(hops),
         sigma=np.array([jitter_sigma(r.profile, p) for p, r in zip(placements, replicas, strict=True)]),
@@ -169,7 +180,47 @@ def network_of(plan: Plan, profiles: Profiles, table: PredictionTable | None = N
         batching_work=batching_work,
         gpu=assign_gpus(placements, [time_slice is not None for time_slice in slices]),
         time_slices=np.array([time_slice or (1.0, 1.0) for time_slice in slices], dtype=np.float64),
+        link=np.array([links.index(link) for link in links], dtype=np.int64),
+        link_item_s=np.array([_link_item_s(plan, p) for p in placements]),
+        by_item=np.array([p.calls_api and servers_of(plan, p) is not None for p in placements]),
     )
+
+
+def servers_of(plan: Plan, placement: Placement) -> int | None:
+    """Return the servers of a placement's queue: its replicas, or an API's connections. None if calls never wait."""
+    if placement.calls_api:
+        return plan.pool.member(placement.member).options.get("max_concurrency") or None
+    return placement.servers or placement.replicas
+
+
+def external_capacity_per_s(plan: Plan, profiles: Profiles) -> float:
+    """Return the load that saturates a link or a hosted model, however many replicas `coe` runs."""
+    busy_s: dict[Hashable, float] = defaultdict(float)
+    for placement in plan.placements:
+        calls = plan.stats.calls[placement.member] * placement.traffic
+        busy_s[plan.link(placement)] += calls * _link_item_s(plan, placement)
+        if placement.api:
+            batch_s = service_s(profile_of(plan, placement, profiles), placement.batch_size)
+            busy_s[placement.member] = calls * batch_s / _concurrent_items(plan, placement)
+
+    query_s = max(busy_s.values())
+    return 1 / query_s if query_s else math.inf
+
+
+def _concurrent_items(plan: Plan, hosted: Placement) -> float:
+    servers = servers_of(plan, hosted) or math.inf
+    if hosted.calls_deployment:
+        return servers * hosted.batch_size
+    return min(servers, in_flight(hosted, hosted.replicas) * hosted.batch_size)
+
+
+def _link_item_s(plan: Plan, placement: Placement) -> float:
+    """Return an item's time in the busier direction of its link. The other direction is only a delay."""
+    sites = plan.workload.sites
+    link = plan.link(placement)
+    if sites is None or link is None or link.bits_per_s is None:
+        return 0.0
+    return 8 * max(sites.bytes_per_item, sites.bytes_per_answer) / link.bits_per_s
 
 
 def _batching_work(placements: Sequence[Placement], table: PredictionTable) -> FloatArray:
@@ -252,6 +303,9 @@ def service_times(placement: Placement, profile: Profile, needed: int, work: Arr
 
 def jitter_sigma(profile: Profile, placement: Placement) -> float:
     """Standard deviation of the lognormal factor that takes the median service time to its p99."""
+    if placement.calls_deployment:  # its p99 stands for the wait behind another batch, which is simulated
+        return 0.0
+
     timing = min(profile.timings, key=lambda t: abs(t.batch_size - placement.expected_batch))
     return math.log(timing.latency_p99_s / timing.latency_p50_s) / Z99
 

@@ -1,7 +1,7 @@
 """Stations: the replicas of one deployment on the virtual clock. Calls wait for a free one, first come first served.
 
 Every call takes a share of a replica for some time. A batch takes all of it for the batch's time; a request to a language model
-takes a part for the request's latency, as with continuous batching; a request to a hosted model takes none, unless its client has
+takes a part for the request's latency, as with continuous batching; a request to an API takes none, unless its client has
 a limit.
 """
 
@@ -18,7 +18,7 @@ import numpy as np
 from coe.cost.capacity import service_s
 from coe.planner.columns import covering_rate
 from coe.router.queries import NoReplica
-from coe.simulator.network import HOP_PART, jitter_sigma, replica_model, service_times, time_slice_of
+from coe.simulator.network import HOP_PART, jitter_sigma, replica_model, servers_of, service_times, time_slice_of
 from coe.simulator.shared_gpus import SharedGpu, TimeSlice, finish
 from coe.types import IntArray, Placement, Plan, Profiles
 from coe.types.tables import PredictionTable
@@ -182,12 +182,12 @@ def station_of(
     def factor() -> float:
         return math.exp(sigma * rng.normal()) if sigma else 1.0
 
-    if placement.api:
+    if placement.calls_api:
         known = profile.timings[-1].batch_size
-        most_at_once = plan.pool.member(placement.member).options.get("max_concurrency") or math.inf
+        most_at_once = servers_of(plan, placement) or math.inf
 
         def hosted(rows: IntArray) -> list[ReplicaWork]:
-            return [ReplicaWork(1 / most_at_once, service_s(profile, min(len(rows), known)) * factor()) for _ in rows]
+            return [ReplicaWork(1 / most_at_once, service_s(profile, min(len(rows), known)) * factor())] * len(rows)
 
         return Station(placement, hosted, hop_s, 0.0)
     if profile.token_rates:

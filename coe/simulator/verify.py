@@ -3,25 +3,30 @@
 from __future__ import annotations
 
 import math
-from collections.abc import Iterator, Sequence
+from collections.abc import Sequence
 from dataclasses import dataclass
+from itertools import count
+
+import numpy as np
 
 from coe.cascade.rules import is_built_in
 from coe.simulator.arrivals import poisson, stream
-from coe.simulator.compiled_run import run_compiled
+from coe.simulator.compiled_engine import run_totals
+from coe.simulator.compiled_run import service_jitter
 from coe.simulator.figures import Simulated
+from coe.simulator.network import items_of, load_of, network_of
+from coe.simulator.pooling import MAX_QUERIES, pooled_latency_s
 from coe.simulator.router_run import run_routers
-from coe.types import Plan, Profiles, Workload
+from coe.types import MISSING_VOTE, FloatArray, Plan, Profiles, Workload
 from coe.types.fingerprints import fingerprint_of
 from coe.types.tables import PredictionTable
 from coe.utils.memo import Memo
 
-RUNS = 3
 QUERIES = 20_000
 MIN_S = 30.0
-"""Seconds that each run lasts at least; its first tenth is left out."""
-MAX_QUERIES = 1_000_000
-"""The most queries of a run, at any load."""
+"""Seconds that each run lasts at least."""
+WARM_UP = 0.1
+"""The part of each run that is left out."""
 ROUTED_QUERIES = 1000
 
 _routed_verdicts: Memo[Verdict] = Memo(max_results=256)
@@ -30,16 +35,21 @@ _routed_verdicts: Memo[Verdict] = Memo(max_results=256)
 
 @dataclass(frozen=True)
 class Verdict:
-    """The result of a check: whether every run kept the promise, the worst latency, and the highest utilisation."""
+    """The result of a check: whether the SLO is met, the latency, and the highest utilization.
+
+    The latency is that of the worst run, or that of all runs' queries together if `is_pooled`.
+    """
 
     kept: bool
     worst_s: float
     promised_s: float
     busiest: float
+    is_pooled: bool = False
 
     def __str__(self) -> str:
         outcome = "meets" if self.kept else "MISSES"
-        worst = "too many queries get no answer" if math.isinf(self.worst_s) else f"{self.worst_s:.3g} s at worst"
+        latency = f"{self.worst_s:.3g} s{'' if self.is_pooled else ' at worst'}"
+        worst = "too many queries get no answer" if math.isinf(self.worst_s) else latency
         exceeds_share = self.kept and round(self.busiest, 2) > 1
         measure = "of its share (on a GPU, it can borrow idle time)" if exceeds_share else "of the time"
         return (
@@ -55,29 +65,29 @@ def verdict(runs: Sequence[Simulated], workload: Workload) -> Verdict:
     return Verdict(worst <= workload.latency_s, worst, workload.latency_s, busiest)
 
 
-def judged(plan: Plan, profiles: Profiles, sample: PredictionTable, give_up_s: float = math.inf) -> Verdict:
-    """The verdict on the plan's latency promise at its load, with Poisson arrivals.
-
-    A run whose latency exceeds `give_up_s` is the last one.
-    """
+def judged(plan: Plan, profiles: Profiles, sample: PredictionTable) -> Verdict:
+    """Return the verdict on a plan's latency SLO at its load, with Poisson arrivals. The runs have even seeds."""
     if beyond_compiled(plan, profiles):
         return _routed_verdict(plan, profiles, sample)
 
-    runs = []
-    for run in _compiled(plan, profiles, sample):
-        runs.append(run)
-        if run.latency_promise_s > give_up_s:
-            break
-    return verdict(runs, plan.workload)
+    workload = plan.workload
+    network = network_of(plan, profiles, sample)
+    duration_s = min(max(MIN_S, QUERIES / workload.rate_per_s), MAX_QUERIES / workload.rate_per_s)
+    utilizations = []
 
+    def run(seed: int) -> FloatArray:
+        arrival_s = poisson(stream(seed, "arrivals"), workload.rate_per_s, duration_s)
+        load = load_of(plan, sample, arrival_s, items_of(sample, len(arrival_s), None, seed))
+        start_s = WARM_UP * duration_s
+        totals = run_totals(network, load, service_jitter(network, seed), start_s)
+        utilizations.append(totals.busy_s / network.replicas / (totals.done_s.max() - start_s))
 
-def _compiled(plan: Plan, profiles: Profiles, sample: PredictionTable) -> Iterator[Simulated]:
-    """Runs on the compiled engine."""
-    rate = plan.workload.rate_per_s
-    duration_s = min(max(MIN_S, QUERIES / rate), MAX_QUERIES / rate)
-    for seed in range(RUNS):
-        arrival_s = poisson(stream(seed, "arrivals"), rate, duration_s)
-        yield run_compiled(plan, profiles, sample, arrival_s, seed=seed, warm_up_s=duration_s / 10).figures
+        is_answered = load.routing.answer[load.item] != MISSING_VOTE
+        return np.where(is_answered, totals.done_s - arrival_s, math.inf)[arrival_s >= start_s]
+
+    latency_s = pooled_latency_s(map(run, count(0, 2)), workload)
+    busiest = float(np.mean(utilizations, axis=0).max())
+    return Verdict(latency_s <= workload.latency_s, latency_s, workload.latency_s, busiest, is_pooled=True)
 
 
 def _routed_verdict(plan: Plan, profiles: Profiles, sample: PredictionTable) -> Verdict:
@@ -100,12 +110,7 @@ def _routed_verdict(plan: Plan, profiles: Profiles, sample: PredictionTable) -> 
 def beyond_compiled(plan: Plan, profiles: Profiles) -> str:
     """The first property of a plan that the compiled engine does not support; else empty."""
     for p in plan.placements:
-        if p.api:
-            return f"the hosted model {p.api}"
-        link = plan.link(p)
-        if link is not None and link.bits_per_s is not None:
-            return f"the bandwidth of the link to {link.to_site}"
-        profile = profiles.find(p.member, plan.device(p).accelerator)
+        profile = None if p.api else profiles.find(p.member, plan.device(p).accelerator)
         if profile is not None and profile.token_rates:
             return f"{p.member}, whose latency depends on token counts"
     return ""

@@ -389,7 +389,7 @@ class Offer(ExtendedModel):
 
 
 class FileWithOffers(FrozenModel):
-    """A file that is written as version 2 if it has pods or an application's scaling, which 0.10.0 cannot read.
+    """A file that is written as version 2 if it has fields that 0.10.0 cannot read, such as pods.
 
     Other files keep version 1, and with it their fingerprints. The version in memory is always 1.
     """
@@ -401,9 +401,12 @@ class FileWithOffers(FrozenModel):
 
     @field_serializer("version", check_fields=False)
     def _written_version(self, _version: int) -> Literal[1, 2]:
+        return 2 if self._has_newer_fields() else 1
+
+    def _has_newer_fields(self) -> bool:
         has_pods = any(offer.pod for offer in getattr(self, "offers", ()))
         has_scaling = any(api.servers and api.servers.scaling for api in getattr(self, "apis", ()))
-        return 2 if has_pods or has_scaling else 1
+        return has_pods or has_scaling
 
 
 class PerToken(FrozenModel):

@@ -61,6 +61,7 @@ class Placement(ExtendedModel):
         "is_overflow",
         "is_covered",
         "link_traffic",
+        "target_utilization",
     )
     member: Name
     node_type: Name
@@ -106,6 +107,8 @@ class Placement(ExtendedModel):
     """The share of a GPU's memory that each replica owns; None if that is `share`, its share of the GPU's time."""
     servers: PositiveCount | None = None
     """The servers that must run behind the address of `api`, if they are paid by the hour."""
+    target_utilization: Fraction | None = None
+    """The utilization that its replicas are sized for; None if that is the workload's."""
 
     @property
     def reserved_share(self) -> float:
@@ -150,6 +153,11 @@ class Placement(ExtendedModel):
     def calls_deployment(self) -> bool:
         """Whether the member is a user's Ray Serve deployment. `servers` is then the number of its replicas."""
         return self.api == deployment_api(self.member)
+
+    @property
+    def calls_api(self) -> bool:
+        """Whether the member is a hosted model that gets each item as a request of its own."""
+        return self.api is not None and not self.calls_deployment
 
     @property
     def billed_share(self) -> float:
@@ -388,18 +396,25 @@ class Tried(ExtendedModel):
     """None in plans of release 0.3.0 and earlier."""
 
 
-class SolverReport(FrozenModel):
+class SolverReport(ExtendedModel):
     """The optimiser's status, and its bound on how much cheaper a plan could be.
 
     Both concern the invoice. The plan's own disks and addresses are subtracted from both amounts, so the first is its
     rent and fees, and their difference is the most that another plan could save.
     """
 
+    added: ClassVar[tuple[str, ...]] = ("is_only_feasible", "lacks_margin", "extra_routers_saving")
     status: Literal["proved", "gap"]
     usd_per_hour: NotNegative
     bound_usd_per_hour: NotNegative
     candidates: PositiveCount
     message: str = ""
+    is_only_feasible: bool = False
+    """Whether the plan is a single model because no other candidate has a placement at any price."""
+    lacks_margin: bool = False
+    """Whether the plan meets its SLO only without the margin for noise in the measured times."""
+    extra_routers_saving: Fraction | None = None
+    """The part of the peak's cost that `extra_routers` would save, if any."""
 
 
 class PlanCosts(FrozenModel):
@@ -471,6 +486,11 @@ class PlanFields(ExtendedModel, FileWithOffers):
     answer_profile: AnswerProfile | None = None
     simulated: str | None = None
     inputs: dict[str, str]
+
+    def _has_newer_fields(self) -> bool:
+        has_targets = any(placement.target_utilization for placement in self.all_placements)
+        has_remarks = any(getattr(self.solver, key) for key in SolverReport.added)
+        return has_targets or has_remarks or super()._has_newer_fields()
 
     @property
     def all_placements(self) -> tuple[Placement, ...]:

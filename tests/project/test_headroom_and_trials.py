@@ -83,12 +83,15 @@ def test_the_automatic_target_follows_the_evidence(tmp_path, serve):
     assert "stays at 60%" in note_of(overloaded, "awaiting_evidence")
 
 
-def test_an_autoscaled_service_is_told_where_its_target_comes_from(tmp_path, serve):
-    write_project(tmp_path, scores(4000), GUARANTEE, "service: {scaling: true}\n")
+def test_an_autoscaled_service_gets_the_automatic_target(tmp_path, serve):
+    write_project(tmp_path, scores(4000), GUARANTEE, "service: {scaling: true}\nplacement: {large: {share: 1}}\n")
     project = edit(tmp_path, "p99:", "target_utilization: auto, p99:")
-    serve(project, project.plan(), hours=24)
+    first = project.plan()
+    serve(project, first, hours=24)
+    month = monthly(project.check().plan)
 
-    assert "`load: ledger`" in note_of(project.check(), "awaiting_evidence")
+    assert month.usd < monthly(first).usd
+    assert month.single_usd < monthly(first).single_usd
 
 
 def test_a_quoted_trial_moves_the_plan_to_a_faster_type(tmp_path, serve, monkeypatch):

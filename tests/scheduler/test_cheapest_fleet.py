@@ -1,7 +1,6 @@
 """The one function that finds fleets: an independent opponent, ties, proofs and GPU memory."""
 
 from dataclasses import replace
-from types import SimpleNamespace
 from unittest.mock import Mock
 
 import numpy as np
@@ -14,7 +13,7 @@ from coe.planner.packing import pack_nodes
 from coe.planner.pins import Pin
 from coe.project.classifiers.check.fleet_notes import late_replica_notes
 from coe.router.scaling import node_bounds
-from coe.scheduler import acceptance, fleet
+from coe.scheduler import acceptance, fleet, fleet_passes
 from coe.scheduler.fleet import cheapest_fleet
 from coe.scheduler.request import single_model_cascade
 from coe.scheduler.schedule import peak_plan, schedule
@@ -71,15 +70,15 @@ def test_a_plan_is_proved_only_if_no_cheaper_fleet_has_the_throughput():
 
 def test_a_time_limit_in_the_fleet_search_keeps_the_solvers_plan(monkeypatch):
     project = project_of(LARGE, timed("large", 0.1), rate_per_s=5.5, latency_s=0.3)
-    search_fleets = fleet._Search.search_fleets
+    search_fleets = fleet.search_fleets
     out_of_time = Mock(side_effect=Unavailable("the time limit ran out"))
 
     def search_too_late(search, entry):
         with monkeypatch.context() as patch:
-            patch.setattr(fleet, "solve", out_of_time)
+            patch.setattr(fleet_passes, "solve", out_of_time)
             search_fleets(search, entry)
 
-    monkeypatch.setattr(fleet._Search, "search_fleets", search_too_late)
+    monkeypatch.setattr(fleet, "search_fleets", search_too_late)
     plan = project.plan()
 
     assert out_of_time.called
@@ -137,27 +136,6 @@ def test_cpu_replicas_pay_for_the_gpu_nodes_that_they_fill(small_s, low, high):
     assert sum(line.usd for line in plan.usage_lines) == pytest.approx(plan.cost.usd_per_hour_usage)
 
 
-@pytest.mark.parametrize(
-    ("measures_misses", "runs", "lowest_miss_s"), [(False, [2, 1, 1], 3.0), (True, [3, 2, 3], 4.0)]
-)
-def test_a_simulation_ends_once_its_result_is_known(monkeypatch, measures_misses, runs, lowest_miss_s):
-    project = project_of(behind("small"), timed("small", 0.0001), timed("large", 0.01), rate_per_s=10, latency_s=2.0)
-    plan = project.plan()
-    judge = acceptance.Judge(project.request, measures_misses=measures_misses)
-
-    counts = []
-    for latencies_s in ((1.0, 3.0, 5.0), (4.0, 6.0, 1.0), (3.5, 4.0, 1.0)):
-        figures = [SimpleNamespace(latency_promise_s=seconds, utilisation={}) for seconds in latencies_s]
-        run = Mock(side_effect=[SimpleNamespace(figures=each) for each in figures])
-        monkeypatch.setattr(acceptance.verify, "run_compiled", run)
-
-        assert judge.test(plan, {}) is None
-        counts.append(run.call_count)
-
-    assert counts == runs
-    assert judge.lowest_miss_s == lowest_miss_s
-
-
 def test_only_the_cascade_that_misses_its_slo_gets_a_lower_target(monkeypatch):
     def needs_more_room(plan, *_):
         is_kept = len(plan.cascade.tiers) == 1 or plan.workload.target_utilisation < 0.55
@@ -165,7 +143,6 @@ def test_only_the_cascade_that_misses_its_slo_gets_a_lower_target(monkeypatch):
 
     monkeypatch.setattr(acceptance.verify, "judged", needs_more_room)
     project = project_of(behind("small"), timed("small", 0.0001), timed("large", 0.01), rate_per_s=2000, latency_s=2.0)
-    monkeypatch.setattr("coe.scheduler.fleet_entries.can_search_fleets", lambda _problem: False)
     request = replace(project.request, is_price_only=False)
 
     plan = schedule(request)
@@ -190,7 +167,8 @@ def test_a_cascade_that_needs_an_extra_router_does_not_replace_a_plan_with_one_r
 
     assert several.best.problem.router_replicas > several.problem.router_replicas > 1
     assert single.best.problem.router_replicas == 1
-    assert fleet.EXTRA_ROUTERS in single.solver.message
+    saving = 1 - several.best.usd_per_hour / single.best.usd_per_hour
+    assert single.solver.extra_routers_saving == pytest.approx(saving)
 
 
 def test_an_slo_that_queues_prevent_is_rejected_with_one_that_holds():

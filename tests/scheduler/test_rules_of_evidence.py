@@ -14,6 +14,7 @@ from coe.report.money import idle_usd_per_hour
 from coe.report.pricing.baseline import compare
 from coe.report.summarise import gather
 from coe.report.sums.totals import Totals
+from coe.router.scaling import Sizing
 from coe.scheduler.automatic_target import automatic_targets
 from coe.scheduler.baseline import cheapest_single_model
 from coe.scheduler.corrections import batch_curves, corrected_profiles, seconds_at
@@ -335,6 +336,31 @@ def test_a_models_target_follows_its_evidence(planned, changes, burst, expected)
     )
 
     assert automatic_targets(request_of(planned), observations) == expected
+
+
+@pytest.mark.slow
+def test_an_autoscaled_fleet_and_its_baseline_follow_the_same_evidence(planned):
+    plan, estimates = planned
+    timings = updated_timings((), [timed_hour(plan, FULL, FULL_S)], estimates)
+    request = replace(request_of(planned), load=LoadCurve.daily(LOAD_PER_S / 2, LOAD_PER_S), scaling=Scaling())
+    request = replace(request, is_price_only=False, has_reasons=False)
+
+    targets = automatic_targets(request, Observations(timings=timings, observed_rows="rows"))
+    default = schedule(request)
+    measured = schedule(replace(request, measured_targets=targets))
+
+    by_model = {p.member: Sizing.of(measured, p, Scaling()).utilization for p in measured.placements}
+    assert by_model == {"small": 0.6, "large": targets["large"]}
+    assert measured.month.autoscaled.usd < default.month.autoscaled.usd
+    assert measured.month.single_autoscaled.usd < default.month.single_autoscaled.usd
+    assert measured.month.autoscaled.above_capacity == 0
+
+
+def test_a_burst_in_a_quiet_hour_strains_only_an_autoscaled_fleet(planned):
+    quiet = [timed_hour(schedule(request_of(planned)), FULL, FULL_S, burst_per_s=0.9 * LOAD_PER_S)]
+
+    assert largest_burst_per_s(quiet, LOAD_PER_S) == 0
+    assert largest_burst_per_s(quiet, LOAD_PER_S, Scaling()) > 1.5 * LOAD_PER_S
 
 
 def test_a_plan_holds_each_model_to_its_own_target(planned):

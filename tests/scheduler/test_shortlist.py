@@ -11,7 +11,7 @@ from benchmarks.planning.small_projects import small_project
 from coe.planner import shortlist
 from coe.planner.candidates import build_candidate
 from coe.planner.shortlist import on_node_types, shortlisted
-from coe.scheduler import fleet, fleet_entries
+from coe.scheduler import fleet_entries, fleet_passes
 from coe.scheduler.effort import Effort
 from coe.scheduler.fleet import cheapest_fleet
 
@@ -49,7 +49,7 @@ def test_even_a_bad_shortlist_gives_the_cost_of_all_types(monkeypatch, effort):
     with_shortlist = cheapest_fleet(request)
 
     with monkeypatch.context() as patch:
-        for module in (fleet, fleet_entries):
+        for module in (fleet_passes, fleet_entries):
             patch.setattr(module, "shortlisted", lambda problem: on_node_types(problem, {"g5.4xlarge"}))
         with_bad_shortlist = cheapest_fleet(request)
 

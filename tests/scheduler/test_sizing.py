@@ -134,7 +134,7 @@ def test_a_light_model_leaves_the_faster_of_two_launch_bound_gpus_to_the_heavy_o
 @pytest.mark.slow
 def test_twice_the_load_gets_a_shorter_wait_instead_of_more_than_twice_the_nodes():
     timings = {"large": {"A10G": {1: 0.01108, 4: 0.04131, 16: 0.16223, 64: 0.64592}}}
-    request = timed_project(timings, ["aws/g5.xlarge"], 704.5, 0.086).request.for_price_only()
+    request = timed_project(timings, ["aws/g5.xlarge"], 704.5, 0.084).request.for_price_only()
     single, double = schedule(request.at_load(352.25)), schedule(request)
 
     assert (single.workload.batch_wait_s, double.workload.batch_wait_s) == (0.005, 0.001)

@@ -83,9 +83,8 @@ def test_too_much_load_misses_the_slo() -> None:
 
 
 @pytest.mark.slow
-def test_plans_with_hosted_models_are_simulated_too(monkeypatch: pytest.MonkeyPatch) -> None:
+def test_plans_with_hosted_models_are_simulated_too() -> None:
     """Their calls take 20 ms each, so that half a second can be kept and 10 ms cannot."""
-    monkeypatch.setattr(verify, "ROUTED_QUERIES", 100)
     pool, profiles = hosted_case.pool(), hosted_case.profiles()
     work = factories.workload(latency_s=0.5)
     prices = hosted_case.prices(hosted_case.per_call(0.01))
@@ -100,6 +99,7 @@ def test_a_hosted_plan_is_simulated_again_only_if_its_latency_may_differ(monkeyp
     run_routers = Mock(wraps=verify.run_routers)
     monkeypatch.setattr(verify, "run_routers", run_routers)
     monkeypatch.setattr(verify, "ROUTED_QUERIES", 50)
+    monkeypatch.setattr(verify, "beyond_compiled", lambda *_: "token counts")
 
     profiles = hosted_case.profiles()
     inputs = (hosted_case.pool(), profiles, hosted_case.prices(hosted_case.per_call(0.01)), factories.workload())
@@ -248,8 +248,8 @@ def test_the_bandwidth_of_a_link_is_simulated() -> None:
     sites = Sites(ingress="edge", links=(link,), bytes_per_item=200_000)
     away = tuple(o.model_copy(update={"site": "cloud"}) if o.node_type == "t4-node" else o for o in PLAN.offers)
     far = PLAN.model_copy(update={"offers": away, "workload": PLAN.workload.model_copy(update={"sites": sites})})
-    assert verify.beyond_compiled(far, PROFILES) == "the bandwidth of the link to cloud"
-    assert not verify.beyond_compiled(PLAN, PROFILES)
+    light, heavy = (run_compiled(far, PROFILES, SAMPLE, arrivals(rate_per_s)).figures for rate_per_s in (1.0, 100.0))
+    assert 0.02 + 0.016 < light.tiers[-1].network_s < heavy.tiers[-1].network_s / 1.2
 
 
 def test_the_peak_of_a_log_of_whole_seconds_is_its_rate() -> None:

@@ -36,11 +36,10 @@ def why_reference_alone(plan: Plan, *, is_written: bool, has_cascade: bool) -> s
     if not has_cascade:
         return f"{plan.workload.reference} answers all queries: {comparison.why_alone}"
 
-    # If a cascade was rejected only for its cost, the reason states a dollar amount.
     reason = "is not cheaper at this load"
     if plan.workload.budget is not None:
         reason = f"this model is the best within {plan.workload.budget}"
-    elif plan.rejected and all("$" not in rejected for rejected in plan.rejected):
+    elif plan.rejected and plan.solver.is_only_feasible:
         reason = f"is infeasible ({plan.rejected[0]})"
     return f"A cascade was also certified, but {reason}."
 

@@ -3,7 +3,6 @@
 from __future__ import annotations
 
 import math
-import re
 from collections.abc import Collection, Iterator, Mapping
 
 from coe.report.money import timing_error_factors
@@ -18,7 +17,7 @@ from coe.router.scaling import (
     work_per_query_s,
 )
 from coe.scheduler.acceptance import describe_late, late_deployments
-from coe.scheduler.fleet import EXTRA_ROUTERS
+from coe.scheduler.fleet import describe_extra_routers
 from coe.scheduler.request import PlanRequest
 from coe.scheduler.schedule import NO_MARGIN
 from coe.scheduler.standbys import needs_standby
@@ -44,11 +43,12 @@ def late_replica_notes(plan: Plan, request: PlanRequest) -> Iterator[Note]:
 
 def solver_notes(plan: Plan) -> Iterator[Note]:
     """Yield a warning if a plan meets its SLO only at exactly the measured times, or pays for having one router."""
-    if NO_MARGIN in plan.solver.message:
+    if plan.solver.lacks_margin:
         yield Note("no_latency_margin", NO_MARGIN)
 
-    if saving := re.search(rf"{EXTRA_ROUTERS} \S+ less\.", plan.solver.message):
-        yield Note("extra_routers_are_cheaper", f"{saving[0]} Routers on several nodes need tokens: `coe token new`.")
+    if saving := plan.solver.extra_routers_saving:
+        tip = describe_extra_routers(saving)
+        yield Note("extra_routers_are_cheaper", f"{tip} Routers on several nodes need tokens: `coe token new`.")
 
 
 def fleet_notes(plan: Plan, scaling: Scaling) -> Iterator[Note]:

@@ -105,12 +105,13 @@ def _updated(stages: Stages, hours: Sequence[ServedTraffic]) -> tuple[Observatio
     is_within_plan = _peak_per_s(latest(hours, WEEK_S)) <= TOLERATED_LOAD * stages.requirements.load.peak_per_s
     has_cycle = is_within_plan and (stages.plans.observed_rows() or has_seen_whole_cycle(hours, sample))
 
+    scaling = stages.plans.project.file.service.scaling
     rows = stages.students.rows_fingerprint
     observations = Observations(
         timings=current_timings(timings, estimates),
         reaches=current_reaches(reaches, sample, rows),
         observed_rows=rows if has_cycle else "",
-        burst_per_s=largest_burst_per_s(hours, stages.requirements.load.peak_per_s) if has_cycle else 0.0,
+        burst_per_s=largest_burst_per_s(hours, stages.requirements.load.peak_per_s, scaling) if has_cycle else 0.0,
     )
     return observations, waiting
 

@@ -8,7 +8,7 @@ from datetime import date
 from typing import Any, NamedTuple
 
 from coe.cost import accelerators, machines
-from coe.cost.deployments import planned_timing, replica_capacity, share_of_node, with_capacity
+from coe.cost.deployments import planned_timing, queued_timing, replica_capacity, share_of_node, with_capacity
 from coe.cost.fees import HOSTED, RAY_SERVE, deployment_placements
 from coe.errors import Command, InvalidInput, Problem
 from coe.members.code import fingerprint
@@ -157,9 +157,13 @@ class Deployments:
     # --- Speed --------------------------------------------------------------------------------------------------------
 
     def profile(self, member: Member) -> Profile:
-        """Return a deployment's planned batch, from `timings` or else from a measurement."""
+        """Return a deployment's times up to its planned batch, from `timings` or else from a measurement."""
         timing = planned_timing(self.seconds(member), self._requirements()[0])
-        return self._whole_profile(member).model_copy(update={"timings": (timing,)})
+        whole = self._whole_profile(member)
+        smaller = (
+            queued_timing(t.batch_size, t.latency_p50_s) for t in whole.timings if t.batch_size < timing.batch_size
+        )
+        return whole.model_copy(update={"timings": (*smaller, timing)})
 
     def seconds(self, member: Member) -> dict[int, float]:
         """Return the seconds of one replica for each batch size."""
@@ -264,7 +268,10 @@ class Deployments:
         return prices.model_copy(update={"apis": tuple(apis)}) if profile_of else prices
 
     def _at_speed(self, price: ApiPrice, usd_per_hour: float, profile: Profile) -> ApiPrice:
-        return with_capacity(price, replica_capacity(usd_per_hour, profile.timings[-1], self._requirements()[1]))
+        replica = replica_capacity(usd_per_hour, profile.timings[-1], self._requirements()[1])
+        settings = self._settings_of(self._inputs.pool.member(profile.member))
+        scaling = None if settings is None else settings.scaling
+        return with_capacity(price, replica.model_copy(update={"scaling": scaling}))
 
     def _rent(self, member: Member) -> _Rent:
         where = self._where(member)
