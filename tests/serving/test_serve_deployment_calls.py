@@ -16,6 +16,8 @@ from coe.errors import Unavailable
 from coe.members.base import make_runner
 from coe.members.shorthand import member_from
 from coe.types import Pool
+from coe.types.hardware import ServerScaling
+from tests.project.test_serve_deployments import LARGE, write_project
 from tests.serving.service_case import edit, wait_until
 
 pytestmark = pytest.mark.serving
@@ -196,3 +198,20 @@ def test_the_settings_are_read_and_a_short_queue_gets_every_row(ports, tmp_path)
 
     assert answers.tolist() == [0, 1, 1] * 8
     assert (settings.num_cpus, settings.max_ongoing_requests, settings.max_queued_requests) == (0, 2, 3)
+    assert settings.scaling == "fixed"
+
+
+def test_an_applications_autoscaling_is_read(ports, tmp_path):
+    del ports
+    config = {"min_replicas": 0, "downscale_delay_s": 120}
+    scaled = sign_deployment().options(num_replicas="auto", autoscaling_config=config)
+    serve.run(scaled.bind(), name="scaled", route_prefix=None)
+
+    try:
+        project = coe.open(write_project(tmp_path, LARGE | {"application": "scaled"}))
+        replica = project.prices.api("serve:large").servers
+    finally:
+        serve.delete("scaled")
+
+    assert replica.scaling == ServerScaling(max_replicas=100, **config)
+    assert ServerScaling().model_dump().items() <= dict(serve.config.AutoscalingConfig()).items()
