@@ -176,8 +176,9 @@ def test_one_load_whole_labels_and_a_reason_against_cheaper_points(look: Look, w
     load = significant(hour.requests / hour.seconds)
     assert load != significant(hour.rate_per_s), "some queries got no answer"
     assert f"in the last hour: {load} queries/s" in text["head"]
-    assert f"by tier {load} " in text["pictures"]
-    assert f"Queries/s {load} " in text["lines"]
+    assert "by tier all queries" in text["pictures"]
+    assert "Queries/s per minute" in text["lines"]
+    assert "$" not in text["lines"], "the costs per million are only in the summary"
     assert "…" not in text["pictures"]
     assert "t4-node, 35% busy" in text["pictures"]
     assert "1 cheaper point in the band is not certified" in text["pictures"]

@@ -133,6 +133,8 @@ class LiveWindow(FrozenModel):
     name: WindowName
     since_s: float
     seconds: NotNegative
+    startup_s: NotNegative = 0.0
+    """The part of `seconds` in which models were loading. The load and the summary leave it out."""
     requests: Count
     answers: Count
     failed: Count

@@ -175,6 +175,7 @@ def _window(running: RunningTotals, name: WindowName, now_s: float, findings: _F
         name=name,
         since_s=usage.window.start_s,
         seconds=seconds,
+        startup_s=seconds - usage.served_s,
         requests=sums.requests,
         answers=sums.answers,
         failed=sums.failed,
