@@ -323,7 +323,8 @@ def side_by_side(plan: Plan, clusters: float) -> Plan:
 
     hourly, single = ("usd_per_hour_usage", "usd_per_hour_allocation"), plan.baseline
     if single is not None:
-        single = times(single, "fees_usd_per_hour").model_copy(update={"cost": times(single.cost, *hourly)})
+        costs = {"cost": times(single.cost, *hourly), "rents": _scale_steps(single.rents, clusters, 0.0)}
+        single = times(single, "fees_usd_per_hour").model_copy(update=costs)
     scaled = {
         "workload": times(plan.workload, "rate_per_s"),
         "cost": times(plan.cost, *hourly),
@@ -359,7 +360,8 @@ def with_extra_rent(plan: Plan, usd_per_hour: float) -> Plan:
 
     baseline = plan.baseline
     if baseline is not None:
-        baseline = baseline.model_copy(update={"cost": add_to_cost(baseline.cost, baseline.accuracy)})
+        rents = _scale_steps(baseline.rents, 1.0, usd_per_hour)
+        baseline = baseline.model_copy(update={"cost": add_to_cost(baseline.cost, baseline.accuracy), "rents": rents})
 
     changes = {
         "cost": add_to_cost(plan.cost, plan.stats.accuracy),
@@ -395,11 +397,15 @@ def scale_month(month: Month | None, *, factor: float = 1.0, extra_usd_per_hour:
     changes: dict[str, object] = {name: scale(cost) for name, cost in month if isinstance(cost, MonthCost)}
     changes["other_singles"] = {name: scale(cost) for name, cost in month.other_singles.items()}
     for name, steps in (("rent", month.rent), ("single_rent", month.single_rent)):
-        changes[name] = tuple((factor * rate, factor * usd + extra_usd_per_hour) for rate, usd in steps)
+        changes[name] = _scale_steps(steps, factor, extra_usd_per_hour)
     changes["mean_per_s"] = factor * month.mean_per_s
     if month.usd_range is not None:
         changes["usd_range"] = tuple(factor * usd + extra_usd for usd in month.usd_range)
     return month.model_copy(update=changes)
+
+
+def _scale_steps(steps: RentSteps, factor: float, extra_usd_per_hour: float) -> RentSteps:
+    return tuple((factor * rate_per_s, factor * usd + extra_usd_per_hour) for rate_per_s, usd in steps)
 
 
 def dollars(usd: float) -> str:

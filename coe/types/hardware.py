@@ -406,7 +406,8 @@ class FileWithOffers(FrozenModel):
     def _has_newer_fields(self) -> bool:
         has_pods = any(offer.pod for offer in getattr(self, "offers", ()))
         has_scaling = any(api.servers and api.servers.scaling for api in getattr(self, "apis", ()))
-        return has_pods or has_scaling
+        has_rents = bool((baseline := getattr(self, "baseline", None)) and baseline.rents)
+        return has_pods or has_scaling or has_rents
 
 
 class PerToken(FrozenModel):

@@ -22,7 +22,7 @@ from coe.types.base import (
 )
 from coe.types.cascades import Cascade, CascadeStats, ProbabilityScale
 from coe.types.hardware import ApiPrice, FileWithOffers, Offer, Prices
-from coe.types.loads import Month
+from coe.types.loads import Month, RentSteps
 from coe.types.observations import BatchCurve, Observations
 from coe.types.outages import VoterOutage
 from coe.types.pool import Pool
@@ -313,6 +313,7 @@ class Baseline(ExtendedModel):
         "engine",
         "measured_on",
         "servers",
+        "rents",
     )
     member: Name
     node_type: Name
@@ -332,6 +333,8 @@ class Baseline(ExtendedModel):
     """In a report, the device on which the service measured the speed that it is priced with; otherwise empty."""
     servers: PositiveCount | None = None
     """The servers that it needs, if the model runs on servers that `coe` does not start."""
+    rents: RentSteps = ()
+    """The rent of its fixed fleet by load, at the planned speed; empty if only `Plan.loads` has it."""
 
     @property
     def in_words(self) -> str:

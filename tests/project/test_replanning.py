@@ -182,7 +182,7 @@ def test_a_report_below_the_planned_load_has_the_baseline_of_a_check(project, is
     assert report.summary.baseline.value == pytest.approx(checked_usd)
     assert f"${checked_usd:,.0f}" in report.verdict[0]
     assert not re.search("uncertain|rounded down", " ".join(report.verdict))
-    assert checked_usd - 2 * NODE_USD <= on_dashboard <= checked_usd + 1, "a router has no solver, and rounds down"
+    assert on_dashboard == pytest.approx(checked_usd)
 
     project.cache.path("results/baseline.json").write_text("damaged")
     assert re.search("is estimated|rounded down", " ".join(project.report().verdict))

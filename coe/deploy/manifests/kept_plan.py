@@ -22,7 +22,7 @@ ESTIMATE_TOLERANCE = 0.2
 _IGNORED = {
     *("inputs", "rejected", "sensitivities", "tried", "solver", "simulated", "note"),
     *("profile_origins", "profile_origin", "source", "date", "cost_per_1k", "reference_cost_per_1k"),
-    *("batch_curves", "observations"),
+    *("batch_curves", "observations", "rents", "version"),
 }
 """The keys that only explain how the plan was found."""
 _EXACT = {

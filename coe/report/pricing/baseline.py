@@ -8,8 +8,8 @@ The baseline was never run. Its speed is the one that the service has measured f
 2. Otherwise it has its planned nodes.
 3. Below `FULL_LOAD` of the planned load, those would flatter the service. The baseline is then priced at the mean load.
 
-For another load or speed, the scheduler plans the baseline again. A router has no solver, so the dashboard rounds
-down between the few loads at which the plan has the baseline's rent.
+For another load or speed, the scheduler plans the baseline again. A router has no solver, so the dashboard reads
+`Baseline.rents`. If a plan has none, it rounds down between the few loads in `Plan.loads`.
 
 Fees always follow the number of answers. Under rules 1 and 2, an application scales by its own settings
 (`coe.report.applications`).
@@ -29,6 +29,7 @@ from coe.report.applications import Application, baseline_application, planned_a
 from coe.report.money import (
     Monthly,
     fees_usd_per_hour_at,
+    monthly,
     monthly_against,
     side_by_side,
     single_fees_usd_per_hour,
@@ -41,6 +42,8 @@ from coe.report.pricing.bill import Bill, per_1k
 from coe.report.pricing.measured_baseline import (
     BaselineSolver,
     MeasuredBaseline,
+    listed_rent,
+    with_baseline_at,
     with_measured_baseline,
     with_solved_fleets,
 )
@@ -143,9 +146,25 @@ def _priced_baseline(
         if at_full_load is not None and at_load is not None:
             return with_solved_fleets(measured, at_full_load, at_load, load_per_s)
 
+    if is_rounded_down(measured.plan, load_per_s) and (rent := _listed_rent(plan, usage, load_per_s)) is not None:
+        basis = measured.basis or monthly(plan, rate_per_s=load_per_s).basis
+        basis = f"{basis} The baseline's fleet for this load is estimated from the plan.".strip()
+        return measured._replace(plan=with_baseline_at(measured.plan, load_per_s, rent), basis=basis)
+
     if measured.basis and (measured.is_repriced or is_higher or is_rounded_down(plan, load_per_s)):
         return measured._replace(basis=f"{measured.basis} Its fleet is estimated from the planned one.")
     return measured
+
+
+def _listed_rent(plan: Plan, usage: Usage, load_per_s: float) -> float | None:
+    """Return the baseline's rent at a lower load, from its replicas if it is an application; None if it is unknown."""
+    assert plan.baseline is not None
+    if (application := baseline_application(plan)) is None:
+        return listed_rent(plan.baseline, load_per_s)
+
+    clusters = usage.window.clusters
+    released = application.planned - application.replica.count_for(load_per_s / clusters)
+    return plan.baseline.cost.usd_per_hour_allocation - clusters * released * application.replica.usd_per_hour
 
 
 def _solved(solver: BaselineSolver, usage: Usage, load_per_s: float) -> Plan | None:

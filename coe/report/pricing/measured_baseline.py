@@ -1,7 +1,7 @@
 """The baseline at the speed that the service has measured for its model.
 
 A model that takes f times as long needs the nodes that were planned for f times the load. The plan has the baseline's
-rent at several loads, so this estimate needs neither a solver nor the project. It keeps the planned batch size. A view
+rent by load, so this estimate needs neither a solver nor the project. It keeps the planned batch size. A view
 that has a `BaselineSolver` replaces it with the scheduler's own result.
 """
 
@@ -108,13 +108,20 @@ def with_solved_fleets(
         changes = {"baseline": baseline, "month": at_full_load.month}
         return measured._replace(plan=plan.model_copy(update=changes), basis=basis)
 
-    usd_per_hour = at_load.baseline.cost.usd_per_hour_allocation
-    solved = LoadPoint(
-        rate_per_s=load_per_s, cascade_usd_per_hour=None, single_usd_per_hour=usd_per_hour, is_single_exact=True
-    )
-    points = {point.rate_per_s: point for point in (*plan.loads, solved)}
-    loads = tuple(points[rate_per_s] for rate_per_s in sorted(points))
-    return measured._replace(plan=plan.model_copy(update={"baseline": baseline, "loads": loads}), basis=basis)
+    plan = with_baseline_at(plan, load_per_s, at_load.baseline.cost.usd_per_hour_allocation)
+    return measured._replace(plan=plan.model_copy(update={"baseline": baseline}), basis=basis)
+
+
+def with_baseline_at(plan: Plan, load_per_s: float, usd_per_hour: float) -> Plan:
+    """Return the plan with its baseline's cost at one more load."""
+    added = LoadPoint(rate_per_s=load_per_s, single_usd_per_hour=usd_per_hour, is_single_exact=True)
+    points = {point.rate_per_s: point for point in (*plan.loads, added)}
+    return plan.model_copy(update={"loads": tuple(points[rate_per_s] for rate_per_s in sorted(points))})
+
+
+def listed_rent(baseline: Baseline, rate_per_s: float) -> float | None:
+    """Return the hourly rent for a load in `Baseline.rents`, or None if they do not reach it."""
+    return next((usd for max_per_s, usd in baseline.rents if rate_per_s <= max_per_s), None)
 
 
 def _is_baseline_device(plan: Plan, baseline: Baseline, speed: Speed) -> bool:
@@ -146,7 +153,7 @@ def _rent_usd_per_hour(plan: Plan, baseline: Baseline) -> float:
 
 
 def _planned_rent(plan: Plan, baseline: Baseline, node_usd_per_hour: float) -> Rent:
-    """Return the planned rent as a function of the load: in whole nodes, rounded down below the planned load."""
+    """Return the planned rent as a function of the load: as listed, or else in whole nodes between `Plan.loads`."""
     planned_per_s = plan.workload.rate_per_s
     planned_usd = _rent_usd_per_hour(plan, baseline)
     fees_usd_per_query = single_fees_usd_per_hour(plan) / planned_per_s
@@ -164,6 +171,9 @@ def _planned_rent(plan: Plan, baseline: Baseline, node_usd_per_hour: float) -> R
     usds = np.maximum.accumulate([rents[rate_per_s] for rate_per_s in rates_per_s]).tolist()
 
     def rent(rate_per_s: float) -> float:
+        if rate_per_s not in rents and (listed := listed_rent(baseline, rate_per_s)) is not None:
+            return listed
+
         lower = int(np.searchsorted(rates_per_s, rate_per_s, side="right")) - 1
         if rate_per_s < planned_per_s and node_usd_per_hour:
             # Of the fleet for the next higher load, only the last node may be partly idle.

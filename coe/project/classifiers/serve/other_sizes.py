@@ -12,6 +12,7 @@ from coe.planner.pins import Pin
 from coe.project.classifiers.stages.plans import Plans
 from coe.project.offers import catalog_of
 from coe.report.money import monthly
+from coe.scheduler.baseline_rents import with_baseline_rents
 from coe.scheduler.corrections import batch_curves
 from coe.scheduler.request import PlanRequest
 from coe.scheduler.schedule import schedule
@@ -55,7 +56,7 @@ def plan_on_pods(plans: Plans, plan: Plan, offers: Sequence[Offer]) -> Plan:
 
     request = replace(_request_on(plans, plan, offers, replaced), has_reasons=True, has_details=False)
     kept = {field: getattr(plan, field) for field in ("answer_profile", "tried", "observations")}
-    fitted = schedule(request).model_copy(update=kept)
+    fitted = with_baseline_rents(schedule(request), request).model_copy(update=kept)
 
     # The baseline gets the pods too, or their lower price would count as the cascade's saving.
     if plan.baseline is not None and (fitted.baseline is None or _baseline_usd(fitted) > _baseline_usd(plan)):

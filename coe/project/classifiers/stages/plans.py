@@ -40,6 +40,7 @@ from coe.project.quantities import in_numbers
 from coe.report.money import EXPLICIT_CASCADE, dollars, monthly
 from coe.scheduler.api import validate_certificates, validate_members
 from coe.scheduler.automatic_target import AUTOMATIC_TARGET, Targets, automatic_targets, describe_targets, obstacle
+from coe.scheduler.baseline_rents import with_baseline_rents
 from coe.scheduler.corrections import batch_curves, reweighted
 from coe.scheduler.effort import ADVICE_PROGRAMS, Effort, WorkBudget
 from coe.scheduler.evidence import ITEM_SIZE, REVISION
@@ -368,6 +369,8 @@ class Plans:
                 *self._guarantee_conflict(request.cascades),
             ]
             raise Infeasible(conflict, [*error.nearest, *self._unpinned_alternative(request)]) from None
+
+        plan = with_baseline_rents(plan, request)
 
         # Beside an explicit cascade, no other was tested.
         certified = () if self.project.file.cascade else request.cascades
