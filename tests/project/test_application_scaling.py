@@ -74,7 +74,7 @@ def serve(project, queries_by_minute, start_s=START_S):
 @pytest.mark.parametrize(
     ("scaling", "like", "replica_minutes", "note"),
     [
-        ("fixed", ServerScaling(min_replicas=20), 20 * 40, "does not autoscale"),
+        pytest.param("fixed", ServerScaling(min_replicas=20), 20 * 40, "does not autoscale", marks=pytest.mark.long),
         (None, ServerScaling(), 10 * 20 + 1 * 20, "assumed to autoscale"),
         (ServerScaling(min_replicas=6, max_replicas=50, downscale_delay_s=120), None, 10 * 12 + 6 * 28, "replicas=6"),
     ],
