@@ -144,7 +144,7 @@ class Replay:
         rent = np.full(len(self.rate_per_s), _planned_other_usd_per_hour(self.plan))
         for application in planned_applications(self.plan):
             rent -= application.released_usd_per_hour(application.replay_replicas(load))
-        return np.maximum(0.0, rent)
+        return rent.clip(min=0.0)
 
     def _rent_usd_per_hour(self, nodes: Mapping[str, IntArray]) -> FloatArray:
         rent = np.zeros(len(self.rate_per_s))
@@ -297,7 +297,7 @@ def _steady_other_usd_per_hour(plan: Plan, rate_per_s: FloatArray) -> FloatArray
     rent = np.full(len(rate_per_s), _planned_other_usd_per_hour(plan))
     for application in planned_applications(plan):
         rent -= application.released_usd_per_hour(application.steady_replicas(rate_per_s))
-    return np.maximum(0.0, rent)
+    return rent.clip(min=0.0)
 
 
 def _self_hosted(plan: Plan) -> list[Placement]:

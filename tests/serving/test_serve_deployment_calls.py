@@ -98,6 +98,7 @@ def test_each_way_to_call_gives_the_applications_answers(running, tmp_path, opti
         runner.load()
         assert runner.predict(ITEMS).argmax(axis=1).tolist() == [0, 1, 1]
         assert runner.inner.count_replicas() == 1
+        assert running_settings(runner.inner.member).scaling == "fixed"
     assert serve.status().applications["sign"].status == "RUNNING"
 
 
@@ -185,7 +186,10 @@ def test_a_bound_deployment_runs_and_ends_with_its_cascade(ports, tmp_path):
 
 def test_the_settings_are_read_and_a_short_queue_gets_every_row(ports, tmp_path):
     del ports
-    limited = sign_deployment().options(max_ongoing_requests=2, max_queued_requests=3)
+    delays = {"upscale_delay_s": 900, "downscale_delay_s": 120}
+    limited = sign_deployment().options(
+        max_ongoing_requests=2, max_queued_requests=3, num_replicas="auto", autoscaling_config=delays
+    )
     serve.run(limited.bind(), name="limited", route_prefix=None)
 
     try:
@@ -193,25 +197,11 @@ def test_the_settings_are_read_and_a_short_queue_gets_every_row(ports, tmp_path)
             runner.load()
             answers = runner.predict(np.tile(ITEMS, (8, 1))).argmax(axis=1)
             settings = running_settings(runner.inner.member)
+        prices = coe.open(write_project(tmp_path, LARGE | {"application": "limited"})).prices
     finally:
         serve.delete("limited")
 
     assert answers.tolist() == [0, 1, 1] * 8
     assert (settings.num_cpus, settings.max_ongoing_requests, settings.max_queued_requests) == (0, 2, 3)
-    assert settings.scaling == "fixed"
-
-
-def test_an_applications_autoscaling_is_read(ports, tmp_path):
-    del ports
-    config = {"min_replicas": 0, "downscale_delay_s": 120}
-    scaled = sign_deployment().options(num_replicas="auto", autoscaling_config=config)
-    serve.run(scaled.bind(), name="scaled", route_prefix=None)
-
-    try:
-        project = coe.open(write_project(tmp_path, LARGE | {"application": "scaled"}))
-        replica = project.prices.api("serve:large").servers
-    finally:
-        serve.delete("scaled")
-
-    assert replica.scaling == ServerScaling(max_replicas=100, **config)
+    assert prices.api("serve:large").servers.scaling == ServerScaling(max_replicas=100, **delays)
     assert ServerScaling().model_dump().items() <= dict(serve.config.AutoscalingConfig()).items()
