@@ -11,6 +11,7 @@ import math
 
 import numpy as np
 
+from coe.errors import CoeError
 from coe.planner.candidates import build_candidate
 from coe.planner.columns import Column
 from coe.planner.problem import PlacementProblem
@@ -40,7 +41,10 @@ def with_baseline_rents(plan: Plan, request: PlanRequest) -> Plan:
 
     max_usd_per_hour = _MAX_RENT_FACTOR * planned_usd_per_hour
     alone = request.for_single_models(baseline.member).within_budget(max_usd_per_hour)
-    candidate = build_candidate(alone.cascades[0], alone.as_run_today() if baseline.engine else alone)
+    try:
+        candidate = build_candidate(alone.cascades[0], alone.as_run_today() if baseline.engine else alone)
+    except CoeError:  # the plan may have needed an instance type that the request lacks, for its routers
+        return plan
 
     for problem in (candidate.problem, *candidate.other_clusters):
         fleets = _cheapest_fleets(problem, baseline.node_type, max_usd_per_hour)
