@@ -34,10 +34,6 @@ def _has_promise(keys: Keys) -> bool:
     return _is_classifier(keys) and keys.get("promise") is not None
 
 
-def _allows_audits(keys: Keys) -> bool:
-    return _has_promise(keys) and _section(keys, "service").get("audits", {}) is not None
-
-
 def _autoscales(keys: Keys) -> bool:
     return _section(keys, "service").get("scaling") not in (None, False)
 
@@ -82,7 +78,7 @@ TABLES: dict[int, tuple[Default, ...]] = {
     2: (
         Default("promise.each_class", "auto", "Certifies the recall of rare classes.", _has_promise),
         Default("promise.target_utilization", "auto", "Shrinks a fleet's headroom once measured.", _has_promise),
-        Default("monitoring", "audits", "Rechecks a sample of answers to detect drift.", _allows_audits),
+        Default("monitoring", "audits", "Rechecks a sample of answers to detect drift.", _has_promise),
         Default("extra_routers", True, "Adds routers if that saves nodes.", _accepts_remote_clients),
         Default("lazy_advice", True, "Prices looser constraints only on request."),
         Default("tokenization", "pipelined", "Tokenizes the next batch while the GPU runs."),

@@ -43,7 +43,12 @@ def newer_default_keys(project: ProjectFolder) -> tuple[str, ...]:
     """Return the keys that the newest table would change."""
     if project.file.defaults == NEWEST:
         return ()
-    return tuple(row.key for row in defaults_change(project, NEWEST).rows.values())
+
+    change = defaults_change(project, NEWEST)
+    keys = (row.key for row in change.rows.values())
+
+    # `service.audits: null` keeps audits off, whatever `monitoring` says.
+    return tuple(key for key in keys if key != "monitoring" or change.settings.asks_for_audits)
 
 
 def defaults_tips(check: CheckFindings) -> Iterator[Note]:
