@@ -84,6 +84,9 @@ class Network(ExtendedDataclass):
         for array in (self.batch_size, self.in_flight, self.at_work, self.replicas):
             if len(array) == 0 or array.min() < 1:
                 raise ValueError("every tier and placement needs a batch size, a slot and a replica of at least 1")
+        if len(self.gpu) not in (0, self.replicas.sum()):  # the compiled engine checks no bounds
+            raise ValueError("`gpu` needs one entry for each replica, or none")
+
         for array in vars(self).values():
             if isinstance(array, np.ndarray):
                 array.flags.writeable = False
@@ -159,6 +162,7 @@ def network_of(plan: Plan, profiles: Profiles, table: PredictionTable | None = N
     slices = [time_slice_of(plan, placement, profiles) for placement in placements]
     links = [plan.link(placement) for placement in placements]
     max_calls = plan.router.replicas * max(slots)
+    servers = [servers_of(plan, placement) or max_calls for placement in placements]
     starts = np.cumsum([0, *(len(own) for own in by_member)])
     return Network(
         batch_size=np.array(batch_size, dtype=np.int64),
@@ -168,7 +172,7 @@ def network_of(plan: Plan, profiles: Profiles, table: PredictionTable | None = N
         staged=np.array(staged),
         member_tier=np.array([t for t, tier in enumerate(placed) for _ in tier], dtype=np.int64),
         first_placement=starts.astype(np.int64),
-        replicas=np.array([servers_of(plan, p) or max_calls for p in placements], dtype=np.int64),
+        replicas=np.array(servers, dtype=np.int64),
         traffic=np.array([p.traffic for p in placements]),
         hop_s=np.array(hops),
         sigma=np.array([jitter_sigma(r.profile, p) for p, r in zip(placements, replicas, strict=True)]),
@@ -178,7 +182,7 @@ def network_of(plan: Plan, profiles: Profiles, table: PredictionTable | None = N
         router_call_s=router.call_s,
         item_work=item_work,
         batching_work=batching_work,
-        gpu=assign_gpus(placements, [time_slice is not None for time_slice in slices]),
+        gpu=assign_gpus(placements, servers, [time_slice is not None for time_slice in slices]),
         time_slices=np.array([time_slice or (1.0, 1.0) for time_slice in slices], dtype=np.float64),
         link=np.array([links.index(link) for link in links], dtype=np.int64),
         link_item_s=np.array([_link_item_s(plan, p) for p in placements]),

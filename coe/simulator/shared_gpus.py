@@ -34,9 +34,9 @@ class TimeSlice(NamedTuple):
         return min(self.max_part, 1 / busy_processes) / self.share
 
 
-def assign_gpus(placements: Sequence[Placement], is_sliced: Sequence[bool]) -> IntArray:
+def assign_gpus(placements: Sequence[Placement], replicas: Sequence[int], is_sliced: Sequence[bool]) -> IntArray:
     """Return the number of each replica's shared GPU, or `NO_GPU`, by first fit in decreasing order of reservation."""
-    owners = [number for number, placement in enumerate(placements) for _ in range(placement.replicas)]
+    owners = [number for number, count in enumerate(replicas) for _ in range(count)]
     sliced = [replica for replica, owner in enumerate(owners) if is_sliced[owner]]
 
     gpus = np.full(len(owners), NO_GPU, dtype=np.int64)
