@@ -15,7 +15,7 @@ from coe.types import Member
 MAX_TOKENS = 256
 CORE_FLOPS_PER_S = 60e9
 """The sustained rate of one core in float32. It serves only to skip the encoders that cannot pay."""
-_CHARACTERS_PER_TOKEN = 4
+CHARACTERS_PER_TOKEN = 4
 _SPECIAL_TOKENS = 2
 
 
@@ -42,7 +42,7 @@ class PretrainedEncoder:
         tokens = float(self.image_tokens)
         if not tokens:
             characters = np.array([len(self.prompt) + len(text) for text in rows[:, 0].tolist()])
-            tokens = np.minimum(characters / _CHARACTERS_PER_TOKEN + _SPECIAL_TOKENS, MAX_TOKENS).mean()
+            tokens = np.minimum(characters / CHARACTERS_PER_TOKEN + _SPECIAL_TOKENS, MAX_TOKENS).mean()
         return 2 * self.layer_parameters * tokens / CORE_FLOPS_PER_S
 
     def download(self) -> Source:
@@ -57,5 +57,7 @@ MINILM = PretrainedEncoder("sentence-transformers/all-MiniLM-L6-v2", "1110a243fd
 """English sentences (Reimers et al., Apache 2.0)."""
 E5 = PretrainedEncoder("intfloat/e5-small-v2", "ffb93f3bd4047442299a41ebb6fa998a38507c52", 21.3e6, prompt="query: ")
 """English texts (Wang et al. 2022, arXiv 2212.03533, MIT)."""
+T5 = PretrainedEncoder("sentence-transformers/sentence-t5-base", "fc5d4628481afbbaaacd7af6bb07cf9d3865f781", 85e6)
+"""English sentences (Ni et al. 2021, arXiv 2108.08877, Apache 2.0). Students use it without its last projection."""
 DINO = PretrainedEncoder("facebook/dinov2-small", "ed25f3a31f01632728cabb09d1542f84ab7b0056", 21.3e6, image_tokens=257)
 """Images (Oquab et al. 2023, arXiv 2304.07193, Apache 2.0)."""

@@ -104,6 +104,8 @@ class Recipe(ABC):
     """Whether it can learn from a reference with one class per item, and from a multi-label one."""
     learns_true_labels: ClassVar[bool] = False
     """Whether a second student of this kind is trained on the true labels, if there are any."""
+    learns_from_rows: ClassVar[bool] = True
+    """False if it only converts the reference model, so that it does no better on training rows than on others."""
     reads_labels = False
     """Whether its student depends on `TrainingSet.labels`."""
 
@@ -119,6 +121,10 @@ class Recipe(ABC):
     def train(self, data: TrainingSet, folder: Path) -> None:
         """Write the student's files into an empty folder. Raises `UnsuitableModel`."""
 
+    def retrain(self, data: TrainingSet, trained: Path, folder: Path) -> None:  # noqa: ARG002
+        """Like `train`, for a temporary copy of the student in `trained`, whose files it may link."""
+        self.train(data, folder)
+
     @abstractmethod
     def member_fields(self, reference: Member, pool: Pool, folder: str) -> dict[str, Any]:
         """Return the fields of the student's `Member` except its name. `folder` is relative to the project."""
@@ -128,6 +134,8 @@ class PretrainedRecipe(Recipe):
     """A head on a downloaded encoder. It pays only before an expensive reference, and has a variant for GPUs."""
 
     encoder: ClassVar[PretrainedEncoder]
+    is_large: ClassVar[bool] = False
+    """Whether training takes minutes, so that it needs `strong_students` and prices at which it can pay."""
 
     @abstractmethod
     def write_float16(self, trained: Path, folder: Path) -> None:

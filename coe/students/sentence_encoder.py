@@ -1,4 +1,4 @@
-"""Small pretrained sentence encoders with a trained head, for expensive references.
+"""Pretrained sentence encoders with a trained head, for expensive references.
 
 On CPUs they run in int8, in ONNX Runtime. Their float16 variants have the same head, and run in torch.
 """
@@ -6,13 +6,14 @@ On CPUs they run in int8, in ONNX Runtime. Their float16 variants have the same 
 from __future__ import annotations
 
 import shutil
+from collections.abc import Sequence
 from pathlib import Path
 from typing import Any
 
 from coe.errors import Unavailable
 from coe.students.gated_head import train_kernel_head
 from coe.students.linear_head import EncoderRecipe
-from coe.students.pretrained import E5, MAX_TOKENS, MINILM
+from coe.students.pretrained import E5, MAX_TOKENS, MINILM, T5
 from coe.students.recipe import PretrainedRecipe, TrainingSet
 from coe.types import Member, Pool
 
@@ -55,11 +56,15 @@ class SentenceEncoder(EncoderRecipe, PretrainedRecipe):
 
         with checkpoint.reading(source := self.encoder.download()):
             model, tokenizer = _load(source.folder)
+            self._prepare_float16(model)
             model.half().save_pretrained(folder)
             tokenizer.save_pretrained(folder)
 
         for head in trained.glob("*.npz"):
             shutil.copyfile(head, folder / head.name)
+
+    def _prepare_float16(self, model: Any) -> None:
+        """Change the weights so that the network's values fit float16. Those of most encoders do."""
 
     def float16_fields(self, reference: Member, pool: Pool, folder: str) -> dict[str, Any]:  # noqa: ARG002
         options = {"student_head": True, "prompt": self.encoder.prompt, "max_length": MAX_TOKENS}
@@ -92,15 +97,19 @@ class E5Encoder(SentenceEncoder):
 
     def write_encoder(self, data: TrainingSet, folder: Path) -> None:
         from coe.members.hub import checkpoint
-        from coe.members.hub.student_encoder import mean_pooled
         from coe.members.runners.encoder_runner import save_tokenizer
-        from coe.students.int8_layers import write_int8_layers
 
         with checkpoint.reading(source := self.encoder.download()):
             model, tokenizer = _load(source.folder)
 
-        write_int8_layers(mean_pooled(model), tokenizer, data.texts, folder)
+        self._write_layers(model, tokenizer, data.texts, folder)
         save_tokenizer(tokenizer.backend_tokenizer, MAX_TOKENS, folder, prompt=self.encoder.prompt)
+
+    def _write_layers(self, model: Any, tokenizer: Any, texts: Sequence[str], folder: Path) -> None:
+        from coe.members.hub.student_encoder import mean_pooled
+        from coe.students.int8_layers import write_int8_layers
+
+        write_int8_layers(mean_pooled(model), tokenizer, texts, folder)
 
     def write_head(self, data: TrainingSet, folder: Path) -> None:
         """Regress on the reference's logits if it has any. Without them, a kernel head escalates fewer texts."""
@@ -110,12 +119,34 @@ class E5Encoder(SentenceEncoder):
             super().write_head(data, folder)
 
 
+class T5Encoder(E5Encoder):
+    """The embeddings of Sentence-T5-base. It takes four times the operations of e5-small, and escalates fewer texts."""
+
+    name = "t5"
+    encoder = T5
+    is_large = True
+
+    def _write_layers(self, model: Any, tokenizer: Any, texts: Sequence[str], folder: Path) -> None:  # noqa: ARG002
+        from coe.members.runners.encoder_layers import layer_file
+        from coe.students.t5_layers import t5_graphs
+
+        for number, graph in enumerate(t5_graphs(model, MAX_TOKENS, is_int8=True)):
+            (folder / layer_file(number)).write_bytes(graph)
+
+    def _prepare_float16(self, model: Any) -> None:
+        from coe.students.t5_layers import shrink_hidden_states
+
+        shrink_hidden_states(model)
+
+
 def _load(folder: Path) -> tuple[Any, Any]:
     """Return an encoder in float32, and its tokenizer."""
     import torch
     import transformers
 
     from coe.members.hub.checkpoint import LOCAL
+    from coe.members.hub.student_encoder import encoder_class
 
-    model = transformers.AutoModel.from_pretrained(folder, dtype=torch.float32, use_safetensors=True, **LOCAL)
+    auto = encoder_class(transformers.AutoConfig.from_pretrained(folder, **LOCAL))
+    model = auto.from_pretrained(folder, dtype=torch.float32, use_safetensors=True, **LOCAL)
     return model.eval(), transformers.AutoTokenizer.from_pretrained(folder, **LOCAL)

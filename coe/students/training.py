@@ -23,7 +23,7 @@ from coe.students.mlp import Mlp
 from coe.students.new_trees import NewTrees
 from coe.students.ngrams import Ngrams
 from coe.students.recipe import Recipe, TrainingSet, UnsuitableModel
-from coe.students.sentence_encoder import E5Encoder, KernelHead, SentenceEncoder
+from coe.students.sentence_encoder import E5Encoder, KernelHead, SentenceEncoder, T5Encoder
 from coe.students.text_transformer import EarlyExits, Int8Text, JointLinear, TokenTable
 from coe.students.word_overlap import WordOverlap
 from coe.types import Count, FrozenModel, Member, Pool
@@ -42,6 +42,7 @@ RECIPES = (
     SentenceEncoder(),
     KernelHead(),
     E5Encoder(),
+    T5Encoder(),
     Int8Text(),
     EarlyExits(),
     Int8Images(),

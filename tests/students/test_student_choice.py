@@ -17,9 +17,10 @@ from coe.members.hub.source import Source
 from coe.project.classifiers.serve.serve_config import write_cluster_files
 from coe.project.classifiers.stages import timings
 from coe.students import training
-from coe.students.pretrained import DINO, E5, PretrainedEncoder
+from coe.students.pretrained import DINO, E5, T5, PretrainedEncoder
 from coe.types import Member
 from tests.members.hub_case import downloaded, own_cache  # noqa: F401
+from tests.support.tiny_t5 import tiny_t5
 
 pytestmark = pytest.mark.slow
 
@@ -62,6 +63,9 @@ def encoders(tmp_path_factory):
     config = transformers.BertConfig(vocab_size=len(tokenizer), intermediate_size=64, **TINY)
     transformers.BertModel(config).save_pretrained(folder / "text")
 
+    tokenizer.save_pretrained(folder / "t5")
+    tiny_t5(len(tokenizer)).save_pretrained(folder / "t5")
+
     transformers.Dinov2Model(transformers.Dinov2Config(image_size=28, **TINY)).save_pretrained(folder / "image")
     processor = {"image_processor_type": "BitImageProcessor", "size": {"shortest_edge": 28}, "crop_size": 28}
     (folder / "image/preprocessor_config.json").write_text(json.dumps(processor))
@@ -71,9 +75,8 @@ def encoders(tmp_path_factory):
 @pytest.fixture
 def project(tmp_path, encoders, monkeypatch):
     def download(encoder):
-        return Source(
-            Member(name="tiny", runner="transformers", weights="image" if encoder == DINO else "text"), encoders
-        )
+        weights = {DINO: "image", T5: "t5"}.get(encoder, "text")
+        return Source(Member(name="tiny", runner="transformers", weights=weights), encoders)
 
     monkeypatch.setattr(PretrainedEncoder, "download", download)
     monkeypatch.setattr(training, "RECIPES", [r for r in training.RECIPES if r.name not in ("minilm", "kernel")])

@@ -24,6 +24,11 @@ from coe.types import Probabilities
 ENCODER_FILES = ("config.json", "*.safetensors", "tokenizer*.json", "vocab.txt")
 
 
+def encoder_class(config: Any) -> Any:
+    """Return the class that loads an encoder. For T5, `AutoModel` would add a decoder."""
+    return transformers.T5EncoderModel if config.model_type == "t5" else transformers.AutoModel
+
+
 def mean_pooled(model: Any) -> Network:
     """Return the network whose output is the mean of an encoder's last hidden states, without the padding."""
 
@@ -49,10 +54,12 @@ class StudentEncoder(Texts):
     def _model(self, dtype: Any, device: str = "cpu") -> Any:
         source = self.source
         model, lacking, unused = checkpoint.read_weights(
-            source, transformers.AutoModel, copy.deepcopy(self.config), dtype, device
+            source, encoder_class(self.config), copy.deepcopy(self.config), dtype, device
         )
         checkpoint.refuse_lacking(source, model, lacking.values(), unused, f"delete {source.folder} to train it again")
-        return model
+
+        # transformers keeps a third of T5 in float32, for fear of overflow. A student's weights are scaled instead.
+        return model.to(dtype)
 
     def _network(self, device: str = "cpu") -> Network:
         return mean_pooled(self._model(self.dtype, device))

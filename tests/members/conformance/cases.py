@@ -15,7 +15,7 @@ import coe
 from coe.members.runners import deployment_runner
 from coe.members.shorthand import member_from
 from coe.storage import files
-from coe.types import Pool
+from coe.types import Member, Pool
 from coe.types.pool import Column
 from tests.members.conformance import chat_server
 from tests.members.conformance.outputs import OWN_ORDER, outputs
@@ -162,6 +162,33 @@ class Cases:
         np.save(folder / "table.npy", np.eye(3, 2, dtype=np.float32))
         np.savez(folder / "head.npz", weight=np.eye(2), bias=np.zeros(2), is_normalised=False)
         return Case({"runner": "encoder", "weights": "m"}, x=TEXTS, form=AS_TEXT)
+
+    def t5_student(self, precision):
+        """Return the student `t5` of a tiny encoder, trained as in a project."""
+        import transformers
+
+        from coe.members.hub.source import Source
+        from coe.students.pretrained import PretrainedEncoder
+        from coe.students.recipe import TrainingSet
+        from coe.students.sentence_encoder import T5Encoder
+        from tests.support.tiny_t5 import tiny_t5
+
+        (self.folder / "vocab.txt").write_text("\n".join(["[PAD]", "[UNK]", "[CLS]", "[SEP]", "[MASK]", *OWN_ORDER]))
+        tokenizer = transformers.BertTokenizerFast(str(self.folder / "vocab.txt"), model_max_length=512)
+        tokenizer.save_pretrained(self.folder / "t5")
+        tiny_t5(len(tokenizer)).save_pretrained(self.folder / "t5")
+        encoder = Member(name="t5", runner="transformers", weights="t5")
+        self.patch.setattr(PretrainedEncoder, "download", lambda _: Source(encoder, self.folder))
+
+        recipe = T5Encoder()
+        pool = Pool(classes=OWN_ORDER, members=(encoder,), **AS_TEXT)
+        (self.folder / "int8").mkdir()
+        recipe.train(TrainingSet(encoder, pool, self.folder, TEXTS, NUMBERS, None, None), self.folder / "int8")
+        if precision == "int8":
+            return Case(recipe.member_fields(encoder, pool, "int8"), x=TEXTS, form=AS_TEXT)
+
+        recipe.write_float16(self.folder / "int8", self.folder / "float16")
+        return Case(recipe.float16_fields(encoder, pool, "float16") | {"precision": "float16"}, x=TEXTS, form=AS_TEXT)
 
     def overlap(self, _form):
         model = {"word_weights": {}, "unseen_weight": 1, "coefficients": [2, 0, 0, 0, 0, 0, 0], "intercept": -1}

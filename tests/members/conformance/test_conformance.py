@@ -115,6 +115,16 @@ def test_a_runner_for_gpus_has_a_fitness_test(runner, build, tmp_path):
     assert gpu_fitness(pool.members[0], pool, tmp_path, case.x).verdict == "runs"
 
 
+@pytest.mark.parametrize("precision", ["int8", "float16"])
+def test_the_student_t5_conforms(precision, build, tmp_path):
+    case = build("t5_student", precision)
+    assert_own_answers(case, OWN_ORDER, tmp_path)
+
+    pool = case.pool(OWN_ORDER, tmp_path)
+    if precision == "float16":
+        assert gpu_fitness(pool.members[0], pool, tmp_path, case.x).verdict == "runs"
+
+
 def assert_planned_memory_covers_the_peak(case, folder):
     pool = case.pool(OWN_ORDER, folder)
     (profile,) = coe.estimated_profiles(pool, folder, offers(["aws/c7i.xlarge"]), case.x, max_seconds=0).profiles
