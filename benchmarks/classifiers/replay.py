@@ -32,9 +32,9 @@ from coe.cost.calls import constant
 from coe.data.dataset import DataSet, content_hashes, drawn_splits
 from coe.members.base import make_runner
 from coe.members.embedding_store import storing_embeddings
-from coe.project.classifiers.stages.distillation import training_mask
 from coe.students.ngrams import Ngrams
 from coe.students.recipe import TrainingSet
+from coe.students.row_division import training_mask
 from coe.students.sentence_encoder import KernelHead, SentenceEncoder
 from coe.students.training import load_or_train_students
 from coe.types import BoolArray, Cascade, IntArray, Looks, Member, Pool

@@ -23,7 +23,7 @@ from coe.types.label_sets import recall_names
 from coe.types.pool import STUDENT
 from coe.types.tables import PredictionTable
 
-_MAX_CANDIDATES = 12
+MAX_CANDIDATES = 12
 """The number of evenly spaced candidates that certification tests. They share its level."""
 
 _MAX_PATH_POINTS = 20
@@ -41,6 +41,9 @@ _CERTAIN_MARGIN = 7.0
 
 _PLAUSIBLE_MARGIN = 1.0
 """A cascade with less than this safety margin is unlikely to pass."""
+
+_HOPELESS_MARGIN = -3.0
+"""A cascade with less than this safety margin passes on fewer than one sample in a thousand."""
 
 _SELECTION_BIAS = 1.0
 """The standard errors by which the best of billions of cascades look safer than they are."""
@@ -114,22 +117,24 @@ def _max_passing_losses(rows: int, epsilon: float, delta: float) -> int:
 
 
 def ordered_candidates(
-    points: Sequence[FrontPoint], preferred: FrontPoint, claim: Claim, epsilon: float
+    points: Sequence[FrontPoint], preferred: FrontPoint, claim: Claim, epsilon: float, *, is_fine: bool = False
 ) -> tuple[FrontPoint, ...]:
     """Select the candidates for certification, ordered from safest to cheapest.
 
     A point qualifies if its safety margin is positive and it is cheaper than all safer points. A long list is thinned
-    evenly, but keeps the `preferred` point.
+    evenly, but keeps the `preferred` point. With `is_fine`, for the thresholds of one cascade, the list is not thinned,
+    and continues as long as a point could pass on a lucky sample.
     """
     with_margins = [(point, min_safety_margin(point, claim, epsilon)) for point in points]
     with_margins.sort(key=lambda pair: -pair[1])
 
+    min_margin = _HOPELESS_MARGIN if is_fine else 0.0
     ordered: list[FrontPoint] = []
     for point, margin in with_margins:
-        if margin > 0 and (not ordered or point.cost_per_1k < ordered[-1].cost_per_1k):
+        if margin > min_margin and (not ordered or point.cost_per_1k < ordered[-1].cost_per_1k):
             ordered.append(point)
 
-    kept = evenly_spaced(len(ordered), _MAX_CANDIDATES)
+    kept = evenly_spaced(len(ordered), len(ordered) if is_fine else MAX_CANDIDATES)
     return tuple(point for index, point in enumerate(ordered) if index in kept or point is preferred)
 
 
@@ -173,7 +178,12 @@ def expensive_leaders(points: Sequence[FrontPoint], reference: FrontPoint, claim
 
 
 def path_points_to_test(
-    path: Sequence[Cascade], evaluate: Callable[[Cascade], FrontPoint], claim: Claim, epsilon: float
+    path: Sequence[Cascade],
+    evaluate: Callable[[Cascade], FrontPoint],
+    claim: Claim,
+    epsilon: float,
+    *,
+    is_fine: bool = False,
 ) -> tuple[FrontPoint, ...]:
     """Select the stretch of the pooled path in which testing will probably stop.
 
@@ -184,6 +194,7 @@ def path_points_to_test(
         evaluate: Evaluates a cascade on the calibration split. It is called for only a few of them.
         claim: The risk that `epsilon` bounds.
         epsilon: The largest allowed risk.
+        is_fine: Whether to keep every step, and to continue as long as one could pass on a lucky sample.
     """
 
     @cache
@@ -197,13 +208,13 @@ def path_points_to_test(
         return bisect_left(range(len(path)), True, key=lambda index: margin(point_at(index)) < limit)
 
     start = max(first_index_below(_CERTAIN_MARGIN) - 1, 0)
-    end = first_index_below(_PLAUSIBLE_MARGIN)
+    end = first_index_below(_HOPELESS_MARGIN if is_fine else _PLAUSIBLE_MARGIN)
     if start >= end:
         return ()
 
     # Walk from the cheap end, and keep a point only if it is both more expensive and safer than the last one kept.
     kept: list[FrontPoint] = []
-    for offset in reversed(evenly_spaced(end - start, _MAX_PATH_POINTS)):
+    for offset in reversed(evenly_spaced(end - start, len(path) if is_fine else _MAX_PATH_POINTS)):
         point = point_at(start + offset)
         has_collapsed_recall = point.missed is not None
         if has_collapsed_recall:

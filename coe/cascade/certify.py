@@ -17,7 +17,7 @@ from __future__ import annotations
 from collections.abc import Sequence
 from dataclasses import dataclass
 
-from coe.cascade.candidates import evenly_spaced
+from coe.cascade.candidates import MAX_CANDIDATES, evenly_spaced
 from coe.cascade.certificates import issue_certificate
 from coe.cascade.counts import PairedCounts, reference_answers, with_labels_of_claim
 from coe.cascade.counts import loss_upper_bound as loss_upper_bound  # a documented import path of earlier releases
@@ -28,7 +28,7 @@ from coe.cascade.leakage import check_no_leakage
 from coe.cascade.rare_classes import recall_losses
 from coe.cascade.sample_size import additional_groups, additional_labels, group_shortfall, scarce_classes
 from coe.errors import InvalidInput, Problem
-from coe.types import Cascade, Front, FrontPoint, Looks, ReferenceComparison
+from coe.types import Cascade, Front, FrontPoint, Looks, ReferenceComparison, Tier
 from coe.types.cascades import FewGroups, PassedOver, ScarceClass
 from coe.types.tables import PredictionTable
 
@@ -238,13 +238,19 @@ def _worth_proposing(front: Front, passed: Sequence[_TestedPoint]) -> list[_Test
 
     # Points of the path with the same models differ little. A few, from the safest to the cheapest, are enough
     # to spend spare capacity on accuracy.
-    on_path: dict[tuple[str, ...], list[FrontPoint]] = {}
-    for tested in eligible:
-        if tested.point in front.path:
-            on_path.setdefault(tested.point.cascade.members, []).append(tested.point)
+    path = {point.cascade.tiers for point in front.path}
+    on_path: dict[tuple[str, ...], list[tuple[Tier, ...]]] = {}
+    for cascade in (tested.point.cascade for tested in eligible):
+        if cascade.tiers in path:
+            on_path.setdefault(cascade.members, []).append(cascade.tiers)
 
-    kept = [points[index] for points in on_path.values() for index in evenly_spaced(len(points), _MAX_PATH_PROPOSALS)]
-    eligible = [tested for tested in eligible if tested.point not in front.path or tested.point in kept]
+    kept = {steps[index] for steps in on_path.values() for index in evenly_spaced(len(steps), _MAX_PATH_PROPOSALS)}
+    skipped = path - kept
+    eligible = [tested for tested in eligible if tested.point.cascade.tiers not in skipped]
+
+    # The same holds for the fine thresholds of a written cascade. Its preferred one adds to the usual number.
+    if front.method == "written":
+        eligible = [eligible[index] for index in evenly_spaced(len(eligible), MAX_CANDIDATES + 1)]
 
     return sorted(eligible, key=lambda tested: tested.point.cost_per_1k)
 

@@ -15,7 +15,7 @@ import numpy as np
 
 from coe.cascade.candidates import evenly_spaced
 from coe.cascade.forecast import PlannedTest, expected_cost
-from coe.cascade.open_tiers import GateLearner, OpenTier, TierScorer
+from coe.cascade.open_tiers import FINE_THRESHOLDS, GateLearner, OpenTier, TierScorer
 from coe.cascade.prepared import PreparedSample
 from coe.types import Cascade, Claim, FloatArray, FrontPoint, IntArray, Tier
 from coe.types.label_sets import recall_names
@@ -113,6 +113,7 @@ class _LayoutSearch:
         self._test = test
         self._gates = gates
         self._scorer = TierScorer(prepared, claim)
+        self._fine_scorer = TierScorer(prepared, claim, FINE_THRESHOLDS)
         self._rules = [rule for rule in RULES if rule in (prepared.space.rules or RULES)]
 
         self._unit_cost = prepared.unit_costs()
@@ -170,6 +171,10 @@ class _LayoutSearch:
         if first.needs_gate:
             assert self._gates is not None
             layout = self._forecast([self._scorer.with_stored_gate(first, self._gates), *middle])
+        if self._prepared.space.fine_thresholds:
+            layout = self._forecast(
+                [self._fine_scorer.score(tier.tier.members, tier.tier.rule) for tier in layout.tiers]
+            )
 
         # A few of the steps that are certain to pass are enough.
         certain = int((np.minimum.accumulate(layout.pass_scores) >= _CERTAIN_SCORE).sum())

@@ -15,7 +15,9 @@ from coe.cascade.rules import Rule, Scored, rule_of
 from coe.types import BoolArray, Claim, FloatArray, IntArray, Tier
 from coe.types.tables import Outputs
 
-MAX_THRESHOLDS = 60
+COARSE_THRESHOLDS = 60
+"""The steps of a tier while layouts are compared, and of a path without `Space.fine_thresholds`."""
+FINE_THRESHOLDS = 200
 _GATE_FOLDS = 5
 _UNSEEN_LOSSES = 1.0
 """The confident errors of one model to expect in a sample that shows none (Laplace's rule of succession)."""
@@ -68,8 +70,9 @@ class OpenTier:
 class TierScorer:
     """Scores tiers on a sample, for one claim."""
 
-    def __init__(self, prepared: PreparedSample, claim: Claim) -> None:
+    def __init__(self, prepared: PreparedSample, claim: Claim, max_thresholds: int = COARSE_THRESHOLDS) -> None:
         self._prepared = prepared
+        self._max_thresholds = max_thresholds
         self._sample = prepared.sample
         self._claim = claim
         self._reference_answers = reference_answers(prepared.sample, prepared.reference)
@@ -112,7 +115,7 @@ class TierScorer:
         if self._claim == "excess":
             gain = event_probabilities(scores, loss_mask(self._reference_answers, answers, sample.labels), row_weights)
 
-        thresholds = _spaced_thresholds(scores)
+        thresholds = _spaced_thresholds(scores, self._max_thresholds)
         if len(tier.members) == 1 and (answers >= 0).all():
             thresholds = np.append(thresholds, 0.0)
 
@@ -135,11 +138,11 @@ def _acceptable_scores(scored: Scored) -> FloatArray:
     return np.where(scored.certain & (scored.answer >= 0), scored.score, 0.0).astype(np.float64)
 
 
-def _spaced_thresholds(scores: FloatArray) -> FloatArray:
+def _spaced_thresholds(scores: FloatArray, max_count: int) -> FloatArray:
     """Return descending thresholds midway between scores. They are closer together the fewer items escalate."""
     values, counts = np.unique(scores, return_counts=True)
     midpoints = (values[:-1] + values[1:]) / 2
     escalated_shares = np.cumsum(counts)[:-1] / len(scores)
 
-    indices = np.unique(np.searchsorted(escalated_shares, np.linspace(0, 1, MAX_THRESHOLDS, endpoint=False) ** 2))
+    indices = np.unique(np.searchsorted(escalated_shares, np.linspace(0, 1, max_count, endpoint=False) ** 2))
     return np.asarray(midpoints[indices[indices < len(midpoints)]][::-1])

@@ -36,6 +36,7 @@ _MAX_VALUE_IN_CALLS = 300.0
 """The highest value of a correct answer, in calls to the most expensive model."""
 _STEPS = (1 / 3, 2 / 3, 1.0)
 """The cascades for each value, as fractions of the way from the previous value's thresholds to this value's."""
+_FINE_STEPS = tuple(step / 8 for step in range(1, 9))
 _FIRST_STEPS = (0.3, 0.5, 0.65, 0.75, 0.83, 0.88, 0.92, 0.95, 0.97, 1.0)
 """The same for the first value, starting from thresholds that escalate every item to the last model."""
 _BEAM_WIDTH = 4
@@ -47,7 +48,9 @@ _ModelSequence = tuple[int, ...]
 """The columns of models in the order in which they are called."""
 
 
-def pooled_path(sample: PredictionTable, cost: FloatArray, reference: str, epsilon: float) -> tuple[Cascade, ...]:
+def pooled_path(
+    sample: PredictionTable, cost: FloatArray, reference: str, epsilon: float, *, is_fine: bool = False
+) -> tuple[Cascade, ...]:
     """Return cascades whose accuracy is around `epsilon` below the reference model's, the safest first.
 
     The path is empty if the models return no probabilities or all cost the same.
@@ -57,13 +60,14 @@ def pooled_path(sample: PredictionTable, cost: FloatArray, reference: str, epsil
         cost: The cost of each call, shape (items, models).
         reference: The name of the reference model.
         epsilon: The largest allowed loss of accuracy.
+        is_fine: Whether to return about 200 cascades instead of 80.
     """
     mean_cost = cost.mean(axis=0)
     if sample.probs is None or len(sample.members) < 2 or mean_cost.min() == mean_cost.max():
         return ()
 
     [reference_column] = sample.columns([reference])
-    return _PathSearch(sample, cost).path(reference_column, epsilon)
+    return _PathSearch(sample, cost, _FINE_STEPS if is_fine else _STEPS).path(reference_column, epsilon)
 
 
 @dataclass(frozen=True)
@@ -171,8 +175,9 @@ def _prefixes(sequence: _ModelSequence) -> list[_ModelSequence]:
 class _PathSearch:
     """The search for one path: it selects sequences on a subsample, then sets their thresholds on all rows."""
 
-    def __init__(self, sample: PredictionTable, cost: FloatArray) -> None:
+    def __init__(self, sample: PredictionTable, cost: FloatArray, steps: Sequence[float]) -> None:
         self._sample = sample
+        self._steps = steps
         self._cost = cost
         self._mean_cost = cost.mean(axis=0)
         self._all_members = tuple(range(len(sample.members)))
@@ -259,7 +264,7 @@ class _PathSearch:
         ]
         winners = np.stack([optimum.utility for optimum in optima]).argmax(axis=0)
 
-        path: list[Cascade] = []
+        path: dict[tuple[Tier, ...], Cascade] = {}
         for value_index, winner in enumerate(winners.tolist()):
             sequence = sequences[winner]
             end = optima[winner].num_accepted[value_index]
@@ -269,14 +274,13 @@ class _PathSearch:
             else:
                 # Start from this sequence's gates for the previous value, so that a change of sequence leaves no gap.
                 start = optima[winner].num_accepted[value_index - 1]
-                steps = _STEPS
+                steps = self._steps
 
             for step in steps:
                 cascade = self._cascade(sequence, stages[sequence], start + step * (end - start))
-                if cascade not in path:
-                    path.append(cascade)
+                path[cascade.tiers] = cascade
 
-        return tuple(path)
+        return tuple(path.values())
 
     def _full_stages(self, sequences: Sequence[_ModelSequence]) -> dict[_ModelSequence, list[_Stage]]:
         """Score the stages of each sequence on all rows, with the rules that will serve them."""

@@ -234,7 +234,7 @@ def _pooled_cascades(sample: PredictionTable, prepared: PreparedSample, max_loss
     # The pooled path approaches the reference model, so it has no gain to offer. Outputs for sets are no distribution.
     if max_loss < 0 or label_sets(sample.classes) is not None or prepared.space.requires_agreement:
         return ()
-    return pooled_path(sample, prepared.cost, prepared.reference, max_loss)
+    return pooled_path(sample, prepared.cost, prepared.reference, max_loss, is_fine=prepared.space.fine_thresholds)
 
 
 def planned_test(predictions: PredictionTable, sample: PredictionTable, epsilon: float, delta: float) -> PlannedTest:
@@ -360,7 +360,7 @@ def _build_front(
         likely_certified = max(eligible, key=safety_margin, default=reference_point)
 
     # One path is always tested. If the candidates promise more, it is their fallback.
-    pooled_points = path_points_to_test(pooled, evaluate, claim, epsilon)
+    pooled_points = path_points_to_test(pooled, evaluate, claim, epsilon, is_fine=prepared.space.fine_thresholds)
     main_sequence = most_promising_sequence(
         [(safety_margin(point), point.cost_per_1k) for point in candidates],
         [(safety_margin(point), point.cost_per_1k) for point in pooled_points],

@@ -38,6 +38,8 @@ class Space:
         most_cost: The maximum cost per query of the first tier. Later tiers add their own costs.
         most_cells: The maximum number of configurations. In a larger space, only small tiers are searched over all
             models; large tiers are searched over the models of the best small ones.
+        fine_thresholds: Whether a path has about 200 steps, and is tested up to the first one that fails. The tests
+            form a fixed sequence, so more steps cost no confidence.
     """
 
     first_members: int = 3
@@ -49,6 +51,7 @@ class Space:
     tiers: Literal[2, 3] = 2
     most_cost: float = math.inf
     most_cells: float = 3e9
+    fine_thresholds: bool = False
 
     @property
     def requires_agreement(self) -> bool:

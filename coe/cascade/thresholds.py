@@ -8,9 +8,10 @@ from __future__ import annotations
 
 from bisect import bisect_left
 from collections.abc import Mapping
+from itertools import takewhile
 
 from coe.cascade.candidates import MAIN_SHARE, by_cost, ordered_candidates, pareto_front
-from coe.cascade.certify import CERTIFICATION_SPLIT
+from coe.cascade.certify import CERTIFICATION_SPLIT, initial_levels
 from coe.cascade.counts import PairedCounts, p_value, reference_answers
 from coe.cascade.evaluate import route
 from coe.cascade.layouts import best_threshold_path
@@ -21,7 +22,8 @@ from coe.cascade.search import SPLIT, class_limits, planned_test
 from coe.cascade.space import Space
 from coe.cascade.verdict import verdict_in_words
 from coe.cost.calls import CallCosts
-from coe.types import Claim, Front, FrontPoint
+from coe.types import Cascade, Claim, Front, FrontPoint
+from coe.types.seen import FIRST_LOOK
 from coe.types.tables import PredictionTable
 
 _CLAIM: Claim = "disagreement"
@@ -36,6 +38,8 @@ def threshold_front(
     max_class_loss: float | Mapping[str, float] | None = None,
     gates: GateLearner | None = None,
     rules: tuple[str, ...] | None = None,
+    *,
+    fine_thresholds: bool = False,
 ) -> Front:
     """Choose the best one or two tiers before the reference model, and return the path of their thresholds as a front.
 
@@ -48,12 +52,14 @@ def threshold_front(
         max_class_loss: The largest allowed drop in recall, as for `coe.search`.
         gates: Fits learned gates. By default, none is tried.
         rules: The deferral rules to allow. The default is all of `coe.cascade.layouts.RULES`.
+        fine_thresholds: As in `coe.Space`.
     """
     sample = predictions.split(SPLIT)
     if costs.by_item:
         costs = costs.rows(predictions.splits == SPLIT)
     limits = class_limits(max_class_loss, predictions, may_read_labels=True)
-    prepared = PreparedSample.of(sample, costs, reference, Space(rules=rules), {}, limits, delta)
+    space = Space(rules=rules, fine_thresholds=fine_thresholds)
+    prepared = PreparedSample.of(sample, costs, reference, space, {}, limits, delta)
     unit_cost = prepared.unit_costs()
 
     test = planned_test(predictions, sample, epsilon, delta)
@@ -99,25 +105,24 @@ def _weighted_losses(point: FrontPoint) -> float:
     return counts.rate * counts.items if counts.strata else counts.losses
 
 
-def cost_with_more_rows(front: Front, predictions: PredictionTable, times: int, escalations: float = 1.0) -> float:
-    """Estimate the cost that `times` as many held-out rows would certify, as a share of the reference model's cost.
+def cascades_with_more_rows(front: Front, predictions: PredictionTable, times: float) -> tuple[Cascade, ...]:
+    """Estimate how far `times` as many certification rows would follow a front's path.
 
-    The estimate assumes rows like the current ones, and students that escalate `escalations` times as many queries as
-    the current ones at the same disagreement. It ignores limits on recall.
+    The estimate assumes rows like the current ones, and a first attempt. It ignores limits on recall.
+
+    Returns:
+        The last step that would pass, after that of its twin in the other precision if it has one.
     """
     held_out = predictions.split(CERTIFICATION_SPLIT)
-    budget = max_disagreements(times * len(held_out), front.epsilon, front.delta) / times
+    level = initial_levels(front, FIRST_LOOK * front.delta)[len(front.candidates)]
+    budget = max_disagreements(round(times * len(held_out)), front.epsilon, level) / times
     reference = reference_answers(held_out, front.reference)
 
-    lowest_cost = front.alone.cost_per_1k
-    for point in front.path:
-        disagreements = (route(point.cascade, held_out).answer != reference).sum()
-        if disagreements > budget:
-            break
-        saved = (1 - escalations) * point.stats.calls.get(front.reference, 0.0) * front.alone.cost_per_1k
-        lowest_cost = min(lowest_cost, max(point.cost_per_1k - saved, escalations * point.cost_per_1k))
+    def passes(cascade: Cascade) -> bool:
+        return bool((route(cascade, held_out).answer != reference).sum() <= budget)
 
-    return lowest_cost / front.alone.cost_per_1k
+    passed = list(takewhile(passes, (point.cascade for point in front.path)))
+    return tuple({cascade.members: cascade for cascade in passed[-2:]}.values())
 
 
 def max_disagreements(rows: int, epsilon: float, delta: float) -> int:

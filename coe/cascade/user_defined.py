@@ -60,8 +60,15 @@ class WrittenCascade:
     """
 
     def __init__(
-        self, tiers: Sequence[WrittenTier], predictions: PredictionTable, costs: CallCosts, workload: Workload
+        self,
+        tiers: Sequence[WrittenTier],
+        predictions: PredictionTable,
+        costs: CallCosts,
+        workload: Workload,
+        *,
+        fine_thresholds: bool = False,
     ) -> None:
+        self._is_fine = fine_thresholds
         self._predictions = predictions
         self._workload = workload
 
@@ -92,7 +99,7 @@ class WrittenCascade:
 
         candidates: tuple[FrontPoint, ...] = ()
         if chosen.cascade.members != (prepared.reference,):  # the reference model alone needs no test
-            candidates = ordered_candidates(eligible, chosen, claim, epsilon) or (safest,)
+            candidates = ordered_candidates(eligible, chosen, claim, epsilon, is_fine=self._is_fine) or (safest,)
 
         member_costs = zip(prepared.sample.members, prepared.cost.T, strict=True)
         return Front(

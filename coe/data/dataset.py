@@ -445,15 +445,21 @@ def drawn_splits(
 
     With `groups` (items,) they are drawn by group and seed alone.
     """
+    edges = np.cumsum(list(shares.values()))[:-1]
+    draws = uniform_draws(content, seed, groups=groups)
+    result: NDArray[np.str_] = np.array(list(shares))[np.searchsorted(edges, draws, side="right")]
+    return result
+
+
+def uniform_draws(content: NDArray[np.str_], seed: int, *, groups: NDArray[np.str_] | None = None) -> FloatArray:
+    """Return the numbers between 0 and 1 from which `drawn_splits` chooses."""
     if groups is not None:
         ids, place = np.unique(groups, return_inverse=True)
-        return drawn_splits(ids, seed, shares)[place]
+        return uniform_draws(ids, seed)[place]
+
     keys = zip(content.tolist(), _copy_numbers(content).tolist(), strict=True)
     draws = [hashlib.blake2b(f"{seed} {key} {copy}".encode(), digest_size=8).digest() for key, copy in keys]
-    uniform: FloatArray = np.frombuffer(b"".join(draws), dtype=np.uint64) / 2.0**64
-    edges = np.cumsum(list(shares.values()))[:-1]
-    result: NDArray[np.str_] = np.array(list(shares))[np.searchsorted(edges, uniform, side="right")]
-    return result
+    return np.frombuffer(b"".join(draws), dtype=np.uint64) / 2.0**64
 
 
 def content_hashes(x: ArrayLike) -> NDArray[np.str_]:

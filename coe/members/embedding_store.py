@@ -30,13 +30,15 @@ VERSION = 1
 """The version of the files, and of the way in which encoders compute an embedding."""
 WRITE_INTERVAL_S = 10.0
 """An interrupted run loses at most about this much work."""
-STEP_TEXTS = 512
+STEP_TEXTS = 256
 """The most texts that are embedded between two chances to write."""
 LIBRARIES = ("tokenizers", "onnxruntime", "onnxruntime-gpu", "torch", "transformers")
 
 Vectors = NDArray[np.float32]
 Embeddings = dict[bytes, Vectors]
 """Embeddings by the hashes of their texts."""
+Progress = Callable[[int, int], None]
+"""Receives the texts that a long call of `embed` has computed, and their total."""
 
 
 class EncoderId(NamedTuple):
@@ -55,8 +57,9 @@ class EncoderId(NamedTuple):
 class EmbeddingStore:
     """The embeddings in a folder. It only saves time, so a damaged file or a read-only folder is no error."""
 
-    def __init__(self, folder: Path) -> None:
+    def __init__(self, folder: Path, progress: Progress | None = None) -> None:
         self._folder = folder
+        self._progress = progress
         self._known: dict[EncoderId, Embeddings] = {}
         self._unwritten: dict[EncoderId, Embeddings] = {}
         self._next_write_s = time.monotonic() + WRITE_INTERVAL_S
@@ -70,6 +73,7 @@ class EmbeddingStore:
         keys = list(map(_text_key, texts))
         missing = list({key: position for position, key in enumerate(keys) if key not in known}.values())
         for start in range(0, len(missing), STEP_TEXTS):
+            self._report(start, len(missing))
             positions = missing[start : start + STEP_TEXTS]
             new = dict(zip((keys[position] for position in positions), compute(positions), strict=True))
             known.update(new)
@@ -77,7 +81,12 @@ class EmbeddingStore:
             if time.monotonic() >= self._next_write_s:
                 self.flush()
 
+        self._report(len(missing), len(missing))
         return np.stack([known[key] for key in keys])
+
+    def _report(self, done: int, total: int) -> None:
+        if self._progress is not None and total > STEP_TEXTS:
+            self._progress(done, total)
 
     def flush(self) -> None:
         """Write the new embeddings, and delete those that another runtime computed with the same encoders."""
@@ -124,9 +133,9 @@ def current_store() -> EmbeddingStore | None:
 
 
 @contextmanager
-def storing_embeddings(folder: Path) -> Iterator[EmbeddingStore]:
+def storing_embeddings(folder: Path, progress: Progress | None = None) -> Iterator[EmbeddingStore]:
     """Return a context in which encoders take their embeddings from a folder, and add the missing ones to it."""
-    store = EmbeddingStore(folder)
+    store = EmbeddingStore(folder, progress)
     token = _store.set(store)
     try:
         yield store

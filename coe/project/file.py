@@ -380,6 +380,12 @@ class ProjectFile(FrozenModel):
     """`true`, or a list of recipes such as `[ngrams]`, distills cheap models from the reference model. On by default
     with `differs` and a single model.
     """
+    strong_students: bool = False
+    """Also train the student `t5` where it can pay, and no longer the linear `minilm` beside it."""
+    cross_validation: bool = False
+    """Search on the students' out-of-fold outputs, so that they learn from all rows that the certificate does not need."""
+    fine_thresholds: bool = False
+    """Test about 200 thresholds, up to the first that fails, so that the certificate uses more of its allowance."""
     escalate_on: Literal["uncertainty", "disagreement", "learned"] = "uncertainty"
     """`disagreement` searches only tiers that answer when their models agree. Probabilities count only with students,
     which must also be confident. `learned` also tries a learned gate for the first tier, and needs `promise.differs`.

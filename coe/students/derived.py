@@ -27,14 +27,22 @@ class FromLabels(Recipe):
 
     def train(self, data: TrainingSet, folder: Path) -> None:
         """Train the base recipe with the labels in place of the reference's outputs."""
-        assert data.labels is not None
-        if len(set(data.labels.tolist())) < 2:
-            raise UnsuitableModel("its training rows all have the same label")
-        self._base.train(replace(data, answers=data.labels, probs=None, label_rows=None), folder)
+        self._base.train(_with_labels_as_answers(data), folder)
+
+    def retrain(self, data: TrainingSet, trained: Path, folder: Path) -> None:
+        """Do the same for a temporary copy."""
+        self._base.retrain(_with_labels_as_answers(data), trained, folder)
 
     def member_fields(self, reference: Member, pool: Pool, folder: str) -> dict[str, Any]:
         """Return the fields of the base recipe."""
         return self._base.member_fields(reference, pool, folder)
+
+
+def _with_labels_as_answers(data: TrainingSet) -> TrainingSet:
+    assert data.labels is not None
+    if len(set(data.labels.tolist())) < 2:
+        raise UnsuitableModel("its training rows all have the same label")
+    return replace(data, answers=data.labels, probs=None, label_rows=None)
 
 
 class Float16(Recipe):

@@ -50,6 +50,7 @@ class FirstTrees(Recipe):
     """The reference itself, cut after its first trees and saved in its own format."""
 
     name = "first-trees"
+    learns_from_rows = False
 
     def applies(self, reference: Member, pool: Pool) -> bool:  # noqa: ARG002
         return reference.runner in FILES and "then" not in reference.options  # pieces cannot be saved as one file

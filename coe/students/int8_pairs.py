@@ -23,6 +23,7 @@ class Int8Pairs(Recipe):
     """The reference with its matrix products in int8. Nothing is trained, so its scores keep their scale."""
 
     name = "int8"
+    learns_from_rows = False
     packages = ("onnx", "onnxruntime")
 
     def applies(self, reference: Member, pool: Pool) -> bool:

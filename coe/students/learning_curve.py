@@ -75,12 +75,9 @@ def measure_learning_curve(
         return escalated_share(probs, answers, epsilon)
 
     by_parts = []
-    with TemporaryDirectory() as scratch, threadpool_limits(1):
-        for path in folder.iterdir():
-            if path.suffix != ".npz":
-                Path(scratch, path.name).symlink_to(path.resolve())
-        for part in parts:
-            recipe.write_head(part, Path(scratch))
+    for part in parts:
+        with TemporaryDirectory() as scratch, threadpool_limits(1):
+            recipe.retrain(part, folder, Path(scratch))
             by_parts.append(escalated(Path(scratch)))
 
     return LearningCurve(len(data.x), escalated(folder), float(np.mean(by_parts)))

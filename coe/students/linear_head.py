@@ -99,5 +99,12 @@ class EncoderRecipe(Recipe):
         self.write_encoder(data, folder)
         self.write_head(data, folder)
 
+    def retrain(self, data: TrainingSet, trained: Path, folder: Path) -> None:
+        """Train only a new head. The encoder's files stay the same, so its stored embeddings are used."""
+        for path in trained.iterdir():
+            if path.suffix != ".npz":
+                (folder / path.name).symlink_to(path.resolve())
+        self.write_head(data, folder)
+
     def member_fields(self, reference: Member, pool: Pool, folder: str) -> dict[str, Any]:  # noqa: ARG002
         return {"runner": "encoder", "weights": folder}

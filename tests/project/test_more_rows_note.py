@@ -1,64 +1,22 @@
 """The advice to collect more rows is given only if they would lower the bill."""
 
 from dataclasses import replace
-from types import SimpleNamespace
 
 import numpy as np
 import pytest
 
-from coe.cascade.thresholds import cost_with_more_rows, threshold_front
+from coe.cascade.certify import certify
+from coe.cascade.evaluate import route
+from coe.cascade.thresholds import cascades_with_more_rows, threshold_front
 from coe.cost.calls import constant
-from coe.project.classifiers.check import more_rows
+from coe.cost.machines import offers
+from coe.project.classifiers.check.more_rows import Forecast, price_forecasts
+from coe.scheduler.request import SPLIT
+from coe.scheduler.schedule import schedule
 from coe.students.learning_curve import LearningCurve, escalated_share
+from coe.types import Cascade, Profiles, Tier
 from tests.support import factories
-from tests.support.fleet_case import aws_plan
-
-STAGES = SimpleNamespace(
-    cascades=SimpleNamespace(front=lambda: SimpleNamespace(path=["a cascade"], reference="large")),
-    predictions=SimpleNamespace(table=lambda: None),
-    inputs=SimpleNamespace(rows=range(2000)),
-    students=SimpleNamespace(round=None),
-)
-FALLING = {1: 0.65, 2: 0.6, 4: 0.55}
-
-
-@pytest.fixture
-def notes(monkeypatch):
-    def notes_for(plan, cost_by_factor, curve=None):
-        def cost(_front, _table, factor, escalations):
-            return escalations * cost_by_factor[factor]
-
-        monkeypatch.setattr(more_rows, "cost_with_more_rows", cost)
-        monkeypatch.setattr(more_rows, "learning_curve", lambda *_: curve)
-        return [tip.text for tip in more_rows.more_rows_note(None, STAGES, plan)]
-
-    return notes_for
-
-
-def test_a_falling_cost_is_quoted_for_each_number_of_rows(notes):
-    (note,) = notes(aws_plan(), FALLING)
-
-    assert note.endswith("65% with 2,000 rows, 60% with 4,000, 55% with 8,000.")
-
-
-def test_a_flat_cost_gives_no_advice(notes):
-    assert notes(aws_plan(), dict.fromkeys(FALLING, 0.43)) == []
-
-
-@pytest.mark.parametrize(
-    ("rows", "expected"),
-    [
-        (1000, "50% with 2,000 rows, 40% with 4,000, 32% with 8,000."),
-        (10_000, "50% with 2,000 rows, 40% with 4,000, 40% with 8,000."),
-    ],
-    ids=["all-rows-train", "the-training-rows-reach-their-limit"],
-)
-def test_students_that_still_learn_get_advice_although_the_test_gains_nothing(notes, rows, expected):
-    curve = LearningCurve(rows, escalated=0.32, escalated_by_parts=0.5)
-
-    (note,) = notes(aws_plan(), dict.fromkeys(FALLING, 0.5), curve)
-
-    assert note.endswith(f"learning curve: {expected}")
+from tests.support.invoice_case import request_on
 
 
 @pytest.mark.parametrize(("escalated", "by_parts"), [(0.4, 0.3), (0.4, 0.4), (0.0, 0.2), (0.0, 0.0)])
@@ -74,13 +32,7 @@ def test_the_escalated_share_leaves_the_allowed_errors_among_the_confident_rows(
     assert escalated_share(probs, answers, epsilon=0.1) == pytest.approx(0.3, abs=0.001)
 
 
-def test_a_fleet_of_one_node_gives_no_advice(notes):
-    plan = aws_plan()
-
-    assert notes(plan.model_copy(update={"nodes": plan.nodes[:1]}), FALLING) == []
-
-
-def test_the_estimate_for_more_rows_matches_a_table_that_has_them():
+def test_the_estimate_for_more_rows_matches_the_certificate_of_a_table_that_has_them():
     table = factories.table(n=2000, members=("small", "large"))
     table = replace(table, labels=table.answers[:, 1].astype(np.int64))
     front = threshold_front(table, constant({"small": 1, "large": 10}), "large", epsilon=0.03, delta=0.05)
@@ -90,9 +42,36 @@ def test_the_estimate_for_more_rows_matches_a_table_that_has_them():
     arrays = ("items", "labels", "splits", "answers", "probs")
     larger = replace(table, **{name: np.concatenate([getattr(copy, name) for copy in copies]) for name in arrays})
 
-    estimate = cost_with_more_rows(front, table, 4)
-    assert estimate == cost_with_more_rows(front, larger, 1)
-    assert 0.1 < estimate < cost_with_more_rows(front, table, 1) <= 1
+    now, later = (cascades_with_more_rows(front, table, times)[-1] for times in (1, 4))
+    assert now.tiers == certify(front, table).tiers
+    assert later.tiers == certify(front, larger).tiers
+    assert route(later, table).tier.mean() < route(now, table).tier.mean()
 
-    # Half the escalations halve all but the cost of the first tier, which is a tenth.
-    assert cost_with_more_rows(front, table, 4, escalations=0.5) == pytest.approx(0.1 + (estimate - 0.1) / 2)
+
+def tips(rate_per_s, escalations):
+    """Return the tips for a plan that escalates half of its queries to T4s, which serve 133 a second for $384."""
+    table = factories.table(members=("small", "large")).split(SPLIT)
+    margins = np.diff(np.sort(table.probs[:, 0])[:, -2:])
+    first = Tier(members=("small",), rule="margin", threshold=float(np.median(margins)))
+    cascade = Cascade(tiers=(first, Tier(members=("large",))))
+
+    request = request_on(offers(["aws/g4dn.xlarge"]), rate_per_s)
+    profiles = (*request.profiles.profiles, factories.profile("small", "T4", 1e-5, memory_gib=0.2))
+    request = replace(request, sample=table, profiles=Profiles(profiles=profiles), cascades=(cascade,))
+
+    forecasts = [Forecast(4000 * 2**number, (cascade,), share) for number, share in enumerate([1.0, *escalations])]
+    return list(price_forecasts(forecasts, schedule(request), request))
+
+
+@pytest.mark.slow
+def test_the_tip_names_the_rows_that_remove_a_node_and_its_price():
+    (tip,) = tips(rate_per_s=1400, escalations=(0.85, 0.6))
+
+    assert tip.startswith("With about 8,000 rows instead of 4,000, the plan would save an estimated $384 a month more")
+    assert "and $768 with 16,000" in tip
+    assert tip.saved_usd == pytest.approx(768, abs=1)
+
+
+@pytest.mark.slow
+def test_rows_that_remove_no_node_are_not_recommended():
+    assert tips(rate_per_s=1400, escalations=(0.99, 0.98)) == []

@@ -2,59 +2,122 @@
 
 from __future__ import annotations
 
-from collections.abc import Iterator
+from collections.abc import Iterator, Sequence
+from dataclasses import dataclass, replace
 
-from coe.cascade.thresholds import cost_with_more_rows
+from coe.cascade.certify import CERTIFICATION_SPLIT
+from coe.cascade.evaluate import route, routing_stats
+from coe.cascade.thresholds import cascades_with_more_rows
+from coe.errors import Infeasible
 from coe.members.code import fingerprint
 from coe.members.devices.assignment import using_all_cores
-from coe.project.classifiers.stages.distillation import MAX_TRAINING_ROWS, Distillation
+from coe.project.classifiers.stages.distillation import Distillation
 from coe.project.classifiers.stages.embeddings import embedding_once
 from coe.project.classifiers.stages.pipeline import Stages
-from coe.project.classifiers.stages.stored_results import stored_result
+from coe.project.classifiers.stages.stored_results import stored_notes, stored_result
 from coe.project.folder import ProjectFolder, showing
+from coe.report.money import dollars, monthly
+from coe.scheduler.corrections import reweighted
+from coe.scheduler.effort import Effort
+from coe.scheduler.request import PlanRequest
+from coe.scheduler.schedule import schedule
 from coe.students.learning_curve import LearningCurve, measure_learning_curve
-from coe.students.recipe import TrainingSet
 from coe.students.training import text_encoder_recipe
-from coe.types import Front, Plan
+from coe.types import Cascade, Front, Plan
 from coe.types.notes import Note
+from coe.types.observations import ObservedReach
 from coe.types.pool import STUDENT
 
-MIN_GAIN_FROM_ROWS = 0.02
-"""More rows are recommended if they would lower the cost by this fraction of the reference model's."""
-FACTORS = (1, 2, 4)
+MIN_SAVING = 0.02
+"""More rows are recommended if they would lower the monthly cost by this fraction."""
+FACTORS = (2, 4)
 
 
-def more_rows_note(project: ProjectFolder, stages: Stages, plan: Plan) -> Iterator[Note]:
-    """Yield an estimate of what twice and four times as many unlabeled rows would save, if they would save anything."""
+@dataclass(frozen=True)
+class Forecast:
+    """What a longer file would certify.
+
+    Attributes:
+        rows: Its length.
+        cascades: The last steps of the path that would pass, one for CPUs and one for GPUs.
+        escalations: The share of today's escalations that would remain with better students.
+    """
+
+    rows: int
+    cascades: tuple[Cascade, ...]
+    escalations: float
+
+
+def more_rows_note(project: ProjectFolder, stages: Stages, plan: Plan, request: PlanRequest) -> Iterator[Note]:
+    """Yield what twice and four times as many rows would save, if they would remove a node or lower a fee."""
     front = stages.cascades.front()
     has_hosted_model = any(placement.api for placement in plan.placements)
     is_smallest_fleet = sum(node.count for node in plan.nodes) <= plan.router.nodes and not has_hosted_model
-    if not front.path or is_smallest_fleet:
+    if not front.path or is_smallest_fleet or request.budget is not None:
         return
 
+    curve = learning_curve(project, stages.students, front)
+    forecasts = [_forecast(stages, front, curve, factor) for factor in (1, *FACTORS)]
+    yield from stored_notes(project, "more-rows", request, lambda: price_forecasts(forecasts, plan, request), forecasts)
+
+
+def _forecast(stages: Stages, front: Front, curve: LearningCurve | None, factor: int) -> Forecast:
     students = stages.students
     table = stages.predictions.table()
-    curve = learning_curve(project, students, front)
-    rows = len(stages.inputs.rows) + (0 if students.round is None else len(students.training_rows.x))
+    training_rows = len(students.training_rows.x)
+    certification_rows = int((table.splits == CERTIFICATION_SPLIT).sum())
+    more_training, more_certification = students.division.grown(training_rows, certification_rows, factor)
 
-    shares = {}
-    for factor in FACTORS:
-        escalations = 1.0
-        if curve is not None:
-            max_rows = MAX_TRAINING_ROWS if students.round is None else factor * curve.rows
-            escalations = curve.escalation_factor(min(factor * curve.rows, max_rows))
-        shares[factor * rows] = cost_with_more_rows(front, table, factor, escalations)
+    rows = len(stages.inputs.rows) + (0 if students.round is None else training_rows)
+    cascades = cascades_with_more_rows(front, table, more_certification / certification_rows)
+    return Forecast(factor * rows, cascades, 1.0 if curve is None else curve.escalation_factor(more_training))
 
-    if shares[rows] - min(shares.values()) < MIN_GAIN_FROM_ROWS:
+
+def price_forecasts(forecasts: Sequence[Forecast], plan: Plan, request: PlanRequest) -> Iterator[Note]:
+    """Yield the tip, unless no longer file saves anything. The first forecast is that for the present rows."""
+    now, *longer = forecasts
+    longer = [each for each in longer if (each.cascades, each.escalations) != (now.cascades, now.escalations)]
+    if not longer:
         return
 
-    now, doubled, quadrupled = (f"{share:.0%} with {count:,}" for count, share in shares.items())
-    basis = "" if curve is None else " and extrapolating the students' learning curve"
-    yield Note(
-        "more_rows",
-        "More rows would certify larger savings. Estimated cost of model calls relative to "
-        f"{front.reference} alone, excluding the router{basis}: {now} rows, {doubled}, {quadrupled}.",
-    )
+    # Forecasts ignore the limits on recall, and plans use a longer search. Neither difference may count as a saving.
+    current_usd = min(monthly(plan).usd, _monthly_usd(now, request))
+    savings_usd: dict[int, float] = {}
+    for forecast in longer:
+        saved_usd = current_usd - _monthly_usd(forecast, request)
+        if saved_usd > max(savings_usd.values(), default=0.0) + MIN_SAVING * current_usd:
+            savings_usd[forecast.rows] = saved_usd
+    if not savings_usd:
+        return
+
+    (rows, saved_usd), *further = savings_usd.items()
+    text = f"With about {_rounded(rows)} rows instead of {now.rows:,}, the plan would save an estimated "
+    text += f"{dollars(saved_usd)} a month more"
+    text += "".join(f", and {dollars(usd)} with {_rounded(count)}" for count, usd in further)
+    yield Note("more_rows", f"{text}. They need no labels.", saved_usd=max(savings_usd.values()))
+
+
+def _rounded(rows: int) -> str:
+    return f"{float(f'{rows:.2g}'):,.0f}"
+
+
+def _monthly_usd(forecast: Forecast, request: PlanRequest) -> float:
+    """Return the cost of a forecast's cheapest cascade, or infinity if it has none that meets the SLO."""
+    if not forecast.cascades:
+        return float("inf")
+
+    cascade = forecast.cascades[-1]
+    sample = request.sample
+    if forecast.escalations < 1 and cascade.tiers[-1].members == (request.workload.reference,):
+        *earlier, last = routing_stats(cascade, route(cascade, sample), sample).reach
+        fewer = ObservedReach(cascade=cascade, reach=(*earlier, forecast.escalations * last), queries=len(sample))
+        sample = reweighted(sample, [fewer])
+
+    priced = request.at_load(request.workload.rate_per_s).for_cascades(*forecast.cascades).for_price_only()
+    try:
+        return monthly(schedule(replace(priced, sample=sample, effort=Effort.QUICK))).usd
+    except Infeasible:
+        return float("inf")
 
 
 def learning_curve(project: ProjectFolder, students: Distillation, front: Front) -> LearningCurve | None:
@@ -64,19 +127,16 @@ def learning_curve(project: ProjectFolder, students: Distillation, front: Front)
     if not recipes or students.pool.labels or students.teacher is None:
         return None
 
-    teacher = students.teacher
     recipe = recipes[-1]
     student = students.pool.member(STUDENT + recipe.name)  # a variant in float16 has the same head
 
     def measure() -> LearningCurve | None:
-        x, _, answers, probs, _ = students.training_rows
-        data = TrainingSet.from_outputs(teacher, students.pool, project.folder, x, answers, probs, None)
-        held_out = students.data.distinct()
+        held_out = students.held_out.distinct()
         texts = held_out.x[:, 0].tolist()
         folder = project.folder / str(student.weights)
 
         with showing(project, "measuring the learning curve"), using_all_cores(), embedding_once(project):
-            return measure_learning_curve(recipe, data, folder, texts, held_out.y, front.epsilon)
+            return measure_learning_curve(recipe, students.training_set, folder, texts, held_out.y, front.epsilon)
 
     inputs = (fingerprint(student, project.folder), students.data_fingerprint, front.epsilon)
     return stored_result(project.cache, "learning-curve", LearningCurve | None, inputs, measure)

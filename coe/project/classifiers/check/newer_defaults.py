@@ -10,6 +10,7 @@ from collections.abc import Iterator
 
 from coe.cascade.certify import CERTIFICATION_SPLIT
 from coe.cascade.rare_classes import automatic_limits
+from coe.cascade.retesting import tested_points
 from coe.errors import Command
 from coe.project.classifiers.check.findings import CheckFindings
 from coe.project.classifiers.stages.pipeline import Stages
@@ -34,6 +35,9 @@ _UNPRICED = {
     "tokenization": "the models are timed again",
     "preprocessing": _RERUN,
     "compact_sets": "the cascade needs a new certificate",
+    "strong_students": "another student may be trained, and the cascade then needs a new certificate",
+    "cross_validation": "the students are trained again, and the cascade needs a new certificate",
+    "fine_thresholds": "the cascade needs a new certificate, for which fewer queries usually escalate",
     "models.*.decoding": _RERUN,
     "models.*.extract": "the model is called again, for its fees, and the cascade needs a new certificate",
 }
@@ -65,6 +69,7 @@ def is_covered_by_tip(check: CheckFindings, note: Note) -> bool:
 
 def keys_without_effect(stages: Stages) -> set[str]:
     """Return the keys of the tables that do not concern a project's models and data."""
+    file = stages.plans.project.file
     pool = stages.students.pool
     sample = stages.predictions.table().split(CERTIFICATION_SPLIT)
 
@@ -73,8 +78,19 @@ def keys_without_effect(stages: Stages) -> set[str]:
         "tokenization": not (pool.is_picture or pool.is_pixels) and any(m.traits.loads_hub_model for m in pool.members),
         "preprocessing": pool.is_picture,
         "compact_sets": needs_checksums(len(pool.labels)),
+        "strong_students": pool.is_text and file.trains_students and not (file.recipes or file.cascade),
+        "cross_validation": stages.students.can_cross_validate,
+        "fine_thresholds": _has_thresholds(stages),
     }
     return {key for key, is_effective in has_effect.items() if not is_effective}
+
+
+def _has_thresholds(stages: Stages) -> bool:
+    """Return whether the certificate chooses among confidence thresholds."""
+    front = stages.cascades.candidate_front()
+    tested = tested_points(front)
+    has_threshold = any(tier.threshold is not None for point in tested for tier in point.cascade.tiers)
+    return has_threshold and len(tested) > 1 and not front.is_for_budget
 
 
 def unpriced_lines(change: DefaultsChange, stages: Stages) -> list[str]:

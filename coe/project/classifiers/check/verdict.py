@@ -170,7 +170,7 @@ def _notes(
         yield from zone_warnings(plan)
 
     if file.is_label_free and file.trains_students and not file.cascade:
-        yield from more_rows_note(project, stages, plan)
+        yield from more_rows_note(project, stages, plan, request)
 
     if (scaling := file.service.scaling) is not None:
         yield from fleet_notes(plan, scaling)

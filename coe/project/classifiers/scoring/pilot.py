@@ -21,7 +21,6 @@ from coe.profiling.timing_sample import lengths
 from coe.project.classifiers.scoring.backends import PILOT_TASK_ROWS, Backends, ReadCost
 from coe.project.classifiers.scoring.consent import Consent
 from coe.project.classifiers.scoring.inputs import ScoringProject
-from coe.project.classifiers.stages.distillation import MAX_TRAINING_ROWS
 from coe.report import formatting
 from coe.report.jobs import Estimate, usd_range
 from coe.report.views.sections import Section
@@ -31,6 +30,7 @@ from coe.scoring.passes import check_failure_rate, in_sample
 from coe.scoring.source import rows_of
 from coe.scoring.store import OutputView, Scores
 from coe.scoring.workers import LocalLoader, Scorer
+from coe.students.row_division import MAX_TRAINING_ROWS
 from coe.types import IntArray, Member
 
 T = TypeVar("T")

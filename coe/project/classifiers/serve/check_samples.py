@@ -141,7 +141,8 @@ def _data_sample(project: ClassifierProject, member: Member) -> CheckSample | No
         return certified
 
     # Either the outputs depend on the batch, or this machine does not reproduce the certified ones.
-    verdict = asked_again(member, project.pool, project.folder, project.data, project.predictions())
+    table = project.stages.predictions.held_out_table()
+    verdict = asked_again(member, project.pool, project.folder, project.data, table)
     if verdict == "random":
         return None
     if verdict == "changed":
@@ -171,7 +172,7 @@ def _run_twice(folder: Path, pool: Pool, member: Member, rows: Batch) -> CheckSa
 
 def _certified_sample(project: ClassifierProject, member: Member) -> CheckSample | None:
     """Return the sample with the stored predictions, and with only the columns that the model reads."""
-    table = project.predictions()
+    table = project.stages.predictions.held_out_table()
     chosen = dict(_choose_rows(project, member))
     if not chosen:
         return None
@@ -192,7 +193,7 @@ def _certified_sample(project: ClassifierProject, member: Member) -> CheckSample
 
 def _choose_rows(project: ClassifierProject, member: Member) -> Iterator[tuple[int, Batch]]:
     """Yield a model's rows: their index in the predictions, and their input. Image files lose their metadata."""
-    table = project.predictions()
+    table = project.stages.predictions.held_out_table()
     data = project.data
     row_of = {item: row for row, item in enumerate(data.items.tolist())}
     data_rows = np.array([row_of[item] for item in table.items.tolist()])

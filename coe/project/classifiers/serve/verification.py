@@ -40,7 +40,9 @@ def _reason_to_send_no_rows(source: Deployable) -> str:
 
 def _run_smoke_test(project: ClassifierProject, plan: Plan, application_name: str) -> None:
     """Send a row to the deployed models, and raise `Unavailable` if any of them fails."""
-    _raise_faults(faults(application_name, plan, project.data.x[:1], project.predictions()), "a row of the data")
+    row = project.stages.students.held_out.x[:1]
+    certified = project.stages.predictions.held_out_table()
+    _raise_faults(faults(application_name, plan, row, certified), "a row of the data")
 
 
 def _run_synthetic_smoke_test(plan: Plan, application_name: str, samples: Samples) -> None:

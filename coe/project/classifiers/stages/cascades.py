@@ -37,7 +37,7 @@ from coe.planner.call_prices import call_prices
 from coe.project.cache import digest
 from coe.project.classifiers.keys.cascade_key import parse_tiers
 from coe.project.classifiers.stages.distillation import Distillation
-from coe.project.classifiers.stages.earlier_fronts import COSTS, earlier_fronts, keep_replaced_front
+from coe.project.classifiers.stages.earlier_fronts import COSTS, THRESHOLDS, earlier_fronts, keep_replaced_front
 from coe.project.classifiers.stages.error_budget import ErrorBudget
 from coe.project.classifiers.stages.missing_students import check_students_exist
 from coe.project.classifiers.stages.no_gain import no_gain
@@ -184,9 +184,8 @@ class Cascades:
         table = self._predictions.table()
         workload = self._requirements.workload()
         tiers = self._parse_tiers([TierEntry(ask=(model,)) for model in models])
-        written = WrittenCascade(tiers, table, self._call_costs(table, workload), workload)
 
-        front = written.front(workload.max_accuracy_loss)
+        front = self._written(tiers).front(workload.max_accuracy_loss)
         *passed, reference = certify_all(front, table, self._error_budget().looks)
         return tuple(passed) if front.candidates else (reference,)
 
@@ -268,6 +267,7 @@ class Cascades:
                 workload.max_class_loss,
                 gates,
                 rules,
+                fine_thresholds=self._is_fine,
             )
 
         # A cascade that costs more than the reference model alone saves nothing, unless accuracy is worth money.
@@ -279,6 +279,7 @@ class Cascades:
             tiers=project.file.most_tiers,
             most_cost=math.inf if pays_for_accuracy else float(reference_cost),
             most_cells=MAX_CONFIGURATIONS,
+            fine_thresholds=self._is_fine,
         )
 
         return search(
@@ -293,6 +294,11 @@ class Cascades:
             progress=partial(project.progress, UnevenStep("searching cascades")),
             allow_expensive=pays_for_accuracy and workload.limits_loss,
         )
+
+    @property
+    def _is_fine(self) -> bool:
+        """Whether paths have fine thresholds. A budget tests no path."""
+        return self._project.file.fine_thresholds and self._requirements.workload().limits_loss
 
     @property
     def _learns_gates(self) -> bool:
@@ -344,6 +350,8 @@ class Cascades:
             inputs["escalate_on"] = self._project.file.escalate_on
         if workload.budget_keeps_limit and not workload.is_label_free:
             inputs["budget"] = "allows expensive cascades"
+        if self._is_fine:
+            inputs[THRESHOLDS] = "fine"
         if self._learns_gates:
             make_importable(self._project.folder)  # the files of gates are looked up on the import path
 
@@ -472,12 +480,15 @@ class Cascades:
         make_importable(project.folder)  # a custom rule may be in one of the project's files
         return tiers
 
-    def _explicit_cascade(self) -> WrittenCascade:
+    def _written(self, tiers: Sequence[WrittenTier]) -> WrittenCascade:
         table = self._predictions.table()
         workload = self._requirements.workload()
+        return WrittenCascade(tiers, table, self._call_costs(table, workload), workload, fine_thresholds=self._is_fine)
+
+    def _explicit_cascade(self) -> WrittenCascade:
         tiers = self._explicit_tiers()
         try:
-            return WrittenCascade(tiers, table, self._call_costs(table, workload), workload)
+            return self._written(tiers)
         except InvalidInput as error:
             where = location(self._project, "cascade")
             problems = (replace(problem, where=f"{where}: {problem.where}") for problem in error.problems)

@@ -15,7 +15,9 @@ from typing import Any, NamedTuple
 import numpy as np
 from numpy.typing import NDArray
 
-from coe.data.dataset import DataSet, content_hashes, drawn_splits
+from coe.cascade.certify import CERTIFICATION_SPLIT
+from coe.cascade.search import SPLIT
+from coe.data.dataset import DataSet, content_hashes
 from coe.errors import InvalidInput, Problem
 from coe.members.base import make_runner
 from coe.members.code import fingerprint
@@ -33,31 +35,30 @@ from coe.project.classifiers.stages.served_answers import ServedAnswers
 from coe.project.classifiers.stages.student_choice import StudentChoice
 from coe.project.folder import ProjectFolder, location
 from coe.project.reading import lock_reader
+from coe.students.cross_validation import out_of_fold_outputs
 from coe.students.derived import Float16
 from coe.students.recipe import Recipe, Targets, TrainingSet
+from coe.students.row_division import NO_FOLD, RowDivision, certification_rows_needed
 from coe.students.training import GENERATION, load_or_train_students, needs_training, stored_generations
-from coe.types import BEST, BoolArray, IntArray, Member, Pool, Probabilities
+from coe.types import BEST, IntArray, Member, Pool, Probabilities
 from coe.types.notes import Note, with_code
-from coe.types.pool import STUDENTS
+from coe.types.pool import STUDENT, STUDENTS
 from coe.types.tables import PredictionTable
 
-TRAINING_SHARES = {"calibration": 0.5, "certification": 0.3, "test": 1.0}
-"""The share of each split that trains students. In total, 50% of the rows train, 15% are searched and 35% certify."""
 MIN_TRAINING_ROWS = 20
-MAX_TRAINING_ROWS = 20_000
-"""More rows of a file are sampled down to this number, so that a first check takes minutes. A round takes all."""
 _CHOICE_GENERATION = 3
 """The generation of recipes that introduced all but the basic ones."""
 
 
 class TrainingRows(NamedTuple):
-    """Rows with their content hashes, the teacher's answers and probabilities, and their true labels or -1."""
+    """Rows with their content hashes, the teacher's answers and probabilities, true labels or -1, and folds."""
 
     x: NDArray[Any]
     content: NDArray[np.str_]
     answers: IntArray
     probs: Probabilities | None
     labels: IntArray
+    folds: IntArray
 
 
 class Distillation:
@@ -67,6 +68,7 @@ class Distillation:
         self._project = project
         self._inputs = inputs
         self._pricing = pricing
+        self._out_of_fold: dict[Recipe, tuple[IntArray, Probabilities]] = {}
 
     @cached_property
     def teacher(self) -> Member | None:
@@ -130,7 +132,10 @@ class Distillation:
 
     @cached_property
     def data(self) -> DataSet:
-        """The rows that no student is trained on. With `differs`, the labels are the teacher's answers."""
+        """The rows for search and certification. With `differs`, the labels are the teacher's answers.
+
+        Students are trained on none of them, except on the calibration split under cross-validation.
+        """
         if self.teacher is None:
             return self._inputs.rows
 
@@ -139,15 +144,21 @@ class Distillation:
             labels = answers_as_labels(self.teacher_predictions.answers[:, 0])
             rows = replace(rows, y=labels, classes=self._inputs.pool.classes)
 
-        held_out = rows.rows(~self._is_training)
+        is_training = self.division.is_training
+        predicted = replace(rows, splits=np.where(is_training, SPLIT, rows.splits)).rows(self.division.is_predicted)
         has_history = self.round is not None and self._project.file.trains_students
-        if rows.found is None or not (has_history or self._is_training.any()):
-            return held_out
+        if rows.found is None or not (has_history or is_training.any()):
+            return predicted
 
-        names, counts = np.unique(held_out.splits, return_counts=True)
-        split_sizes = {"training students": len(self.training_rows.x) if has_history else int(self._is_training.sum())}
+        names, counts = np.unique(rows.splits[~is_training], return_counts=True)
+        split_sizes = {"training students": len(self.training_rows.x) if has_history else int(is_training.sum())}
         split_sizes.update(zip(names.tolist(), counts.tolist(), strict=True))
-        return replace(held_out, found=replace(rows.found, splits=split_sizes))
+        return replace(predicted, found=replace(rows.found, splits=split_sizes))
+
+    @cached_property
+    def held_out(self) -> DataSet:
+        """The rows of `data` that no student is trained on."""
+        return self.data.rows(self.data.splits != SPLIT) if self.division.is_cross_validated else self.data
 
     @property
     def rows_fingerprint(self) -> str:
@@ -161,23 +172,62 @@ class Distillation:
             return self._inputs.rows_fingerprint
         return digest(
             self._inputs.rows_fingerprint,
-            self._is_training.sum(),
+            self.division.is_training.sum(),
             *self.teacher_predictions.answers[:, 0],
             self._project.file.is_label_free,
+            *(["cross-validated"] if self.division.is_cross_validated else []),
         )
 
     def true_labels(self) -> IntArray:
         """Return the data file's labels for the rows of `data` as class indices, with -1 for unlabeled rows."""
         if self.teacher is None:
             return self._file_labels
-        return self._file_labels[~self._is_training]
+        return self._file_labels[self.division.is_predicted]
 
     def held_out_predictions(self) -> PredictionTable | None:
         """Return the teacher's predictions for the rows of `data`, or None if there is no teacher."""
         if self.teacher is None:
             return None
-        held_out = self.teacher_predictions.rows(~self._is_training)
-        return replace(held_out, labels=self.data.in_classes(self.pool.classes).y)
+        predicted = self.teacher_predictions.rows(self.division.is_predicted)
+        return replace(predicted, labels=self.data.in_classes(self.pool.classes).y, splits=self.data.splits)
+
+    def out_of_fold_predictions(self, member: Member) -> PredictionTable | None:
+        """Return a student's predictions for the calibration split, or None if it has not learned those rows."""
+        name = member.name.removeprefix(STUDENT)
+        is_student = member.name not in self._project.file.models
+        if not is_student or not self.division.is_cross_validated:
+            return None
+
+        recipe = next(recipe for recipe in self._choice.recipes if recipe.name == name)
+        if not recipe.learns_from_rows:
+            return None
+
+        # A variant in float16 has the same head. The certificate tests its own outputs.
+        answers, probs = self._cross_validate(recipe.original if isinstance(recipe, Float16) else recipe)
+        searched = self.data.split(SPLIT)
+        return PredictionTable(
+            members=(member.name,),
+            classes=self.pool.classes,
+            items=searched.items,
+            labels=np.zeros(len(searched), dtype=np.int64),
+            splits=searched.splits,
+            answers=answers[:, None],
+            probs=probs[:, None],
+        )
+
+    def _cross_validate(self, recipe: Recipe) -> tuple[IntArray, Probabilities]:
+        if recipe not in self._out_of_fold:
+            student = self.pool.member(STUDENT + recipe.name)
+            self._out_of_fold[recipe] = out_of_fold_outputs(
+                recipe,
+                student,
+                self.training_set,
+                self.training_rows.folds,
+                x=self.data.split(SPLIT).x,
+                folds=self.division.folds[self.division.folds != NO_FOLD],
+                progress=partial(self._project.progress, f"cross-validating {student.name}"),
+            )
+        return self._out_of_fold[recipe]
 
     def failure_of(self, recipe: str) -> str | None:
         """Return a sentence on why a recipe gave no student, if it was tried."""
@@ -217,11 +267,38 @@ class Distillation:
         return StudentChoice(self._project, self._inputs, self._pricing, self.teacher)
 
     @cached_property
-    def _is_training(self) -> BoolArray:
-        """The mask of the rows that are reserved for training students."""
-        if self.round is None and self._project.file.trains_students and (self._choice.basic or self._choice.recipes):
-            return training_mask(self._inputs.rows)
-        return np.zeros(len(self._inputs.rows), dtype=np.bool_)
+    def division(self) -> RowDivision:
+        """The role of each of the project's rows."""
+        rows = self._inputs.rows
+        if not self._trains_on_file:
+            return RowDivision.without_training(rows)
+        if self._project.file.cross_validation and self.can_cross_validate:
+            return RowDivision.cross_validated(rows, self._certification_rows_needed())
+        return RowDivision.with_calibration_split(rows)
+
+    @property
+    def can_cross_validate(self) -> bool:
+        """Whether `cross_validation` applies.
+
+        Random folds would mix the past and the future, and a student of images would read them again for each fold.
+        """
+        pool = self._inputs.pool
+        return self._trains_on_file and self._inputs.rows.blocks is None and not (pool.is_picture or pool.is_pixels)
+
+    @property
+    def _trains_on_file(self) -> bool:
+        has_students = self._project.file.trains_students
+        return self.round is None and has_students and bool(self._choice.basic or self._choice.recipes)
+
+    def _certification_rows_needed(self) -> int:
+        file = self._project.file
+        if file.promise is None:
+            return certification_rows_needed(max_loss=0.0)
+
+        labels = self.teacher_predictions.answers[:, 0] if file.is_label_free else self._file_labels
+        labels = labels[(self._inputs.rows.splits != CERTIFICATION_SPLIT) & (labels >= 0)]
+        max_loss = file.promise.accuracy.max_loss if file.promise.differs is None else file.promise.differs.at_most
+        return certification_rows_needed(max_loss, labels if file.promise.each_class or file.prevalence else None)
 
     @cached_property
     def teacher_predictions(self) -> PredictionTable:
@@ -240,18 +317,36 @@ class Distillation:
         if self.round is not None:
             stored = self.round.training
             unlabeled = np.full(len(stored), -1)
-            rows = TrainingRows(stored.x, content_hashes(stored.x), stored.answers, stored.probs, unlabeled)
+            folds = np.full(len(stored), NO_FOLD)
+            rows = TrainingRows(stored.x, content_hashes(stored.x), stored.answers, stored.probs, unlabeled, folds)
             positions = np.arange(len(stored))
         else:
             table = self.teacher_predictions
             assert table.content is not None
             probs = None if table.probs is None else table.probs[:, 0]
-            rows = TrainingRows(self._inputs.rows.x, table.content, table.answers[:, 0], probs, self._file_labels)
-            positions = np.flatnonzero(self._is_training & (rows.answers >= 0))
+            answers = table.answers[:, 0]
+            folds = self.division.folds
+            rows = TrainingRows(self._inputs.rows.x, table.content, answers, probs, self._file_labels, folds)
+            positions = np.flatnonzero(self.division.is_training & (answers >= 0))
 
-        max_rows = MAX_TRAINING_ROWS if self.round is None else None
-        positions = positions[np.argsort(rows.content[positions], kind="stable")][:max_rows]
+        positions = positions[np.argsort(rows.content[positions], kind="stable")][: self.division.max_training_rows]
         return TrainingRows._make(None if column is None else column[positions] for column in rows)
+
+    @cached_property
+    def training_set(self) -> TrainingSet:
+        """The training rows as recipes take them."""
+        project = self._project
+        teacher = self.teacher
+        rows = self.training_rows
+        assert teacher is not None
+
+        # Recipes may label synthetic rows with the teacher, unless its calls can cost money or hours.
+        is_costly = teacher.traits.is_remote or teacher.logged
+        label_rows = None if is_costly else partial(self._run_teacher, teacher)
+        data = TrainingSet.from_outputs(
+            teacher, self._inputs.pool, project.folder, rows.x, rows.answers, rows.probs, label_rows
+        )
+        return data if project.file.is_label_free else replace(data, labels=rows.labels)
 
     @cached_property
     def _training_outcomes(self) -> list[tuple[str, Member | str]]:
@@ -269,30 +364,25 @@ class Distillation:
             note = f"No student recipe applies to {teacher.name} on this input type. Add a cheaper model to `models`."
             return [("", note)]
 
-        x, content, answers, probs, labels = self.training_rows
+        x, content, answers, _, labels, _ = self.training_rows
         distinct_answers = len(np.unique(answers))
         if len(x) < MIN_TRAINING_ROWS or distinct_answers < 2:
             rule = f"must have at least {MIN_TRAINING_ROWS} rows and two distinct answers to train students"
             actual = f"{len(x):,} rows, with {distinct_answers} distinct answers from {teacher.name}"
             raise InvalidInput(Problem(location(project, "data"), rule, actual, "provide at least 1,000 rows"))
 
-        # Recipes may label synthetic rows with the teacher, unless its calls can cost money or hours.
-        is_costly = teacher.traits.is_remote or teacher.logged
-        label_rows = None if is_costly else partial(self._run_teacher, teacher)
-        training_set = TrainingSet.from_outputs(teacher, pool, project.folder, x, answers, probs, label_rows)
         training_fingerprint = digest(
             fingerprint(teacher, project.folder), pool.classes, pool.columns, *content, *answers
         )
 
         fingerprints = dict.fromkeys(recipes, training_fingerprint)
         if not project.file.is_label_free:
-            training_set = replace(training_set, labels=labels)
             fingerprints |= {recipe: digest(training_fingerprint, *labels) for recipe in recipes if recipe.reads_labels}
 
         if pool.is_text:
-            delete_other_embeddings(project, [*training_set.texts, *self._inputs.rows.x[:, 0].tolist()])
-        with using_all_cores(), embedding_once(project):
-            return list(self._load_or_train(training_set, fingerprints).items())
+            delete_other_embeddings(project, [*self.training_set.texts, *self._inputs.rows.x[:, 0].tolist()])
+        with using_all_cores():
+            return list(self._load_or_train(self.training_set, fingerprints).items())
 
     def _load_or_train(self, data: TrainingSet, fingerprints: Mapping[Recipe, str]) -> dict[str, Member | str]:
         project = self._project
@@ -304,10 +394,11 @@ class Distillation:
             if recipe not in newer and not lacks_original:
                 if needs_training(project.folder / project.students_folder, recipe, data_fingerprint):
                     lock_reader(project.cache.folder)
-                for outcome in load_or_train_students(
-                    data, data_fingerprint, [recipe], project.progress, project.students_folder
-                ):
-                    outcomes[recipe.name] = outcome
+                with embedding_once(project, f"embedding the texts for {STUDENT}{recipe.name}"):
+                    for outcome in load_or_train_students(
+                        data, data_fingerprint, [recipe], project.progress, project.students_folder
+                    ):
+                        outcomes[recipe.name] = outcome
 
         if newer:
             names = ", ".join(recipe.name for recipe in newer)
@@ -337,20 +428,6 @@ class Distillation:
 
         answers = np.concatenate([answered(reply.probs, reply.answers) for reply in replies])
         return Targets(answers_as_labels(answers), np.concatenate([reply.probs for reply in replies]))
-
-
-def training_mask(data: DataSet, seed: int = 1) -> BoolArray:
-    """Return the mask of the rows that train students. Like the splits, they are drawn by content or by group."""
-    content = content_hashes(data.x)
-    is_training = np.zeros(len(data), dtype=np.bool_)
-    for split, share in TRAINING_SHARES.items():
-        drawn = drawn_splits(content, seed, {"train": share, "held": 1 - share}, groups=data.groups)
-        is_training |= (data.splits == split) & (drawn == "train")
-
-    # In time order, students must not see the period that certifies them.
-    if data.blocks is not None:
-        is_training &= data.splits != "certification"
-    return is_training
 
 
 def answers_as_labels(answers: IntArray) -> IntArray:

@@ -1,6 +1,7 @@
 """The tested fronts that a search at other costs has replaced. Their certificates still hold.
 
-They are stored beside the current front, and count only as long as they differ from it in nothing but the costs.
+They are stored beside the current front, and count only as long as they differ from it in nothing but the costs
+or `fine_thresholds`.
 """
 
 from __future__ import annotations
@@ -13,7 +14,8 @@ from coe.storage import files
 from coe.types import Front, FrozenModel
 
 COSTS = "costs of calls"
-"""The input of a search that its certificates do not depend on."""
+THRESHOLDS = "thresholds"
+"""The inputs of a search that its certificates do not depend on."""
 
 
 class EarlierFronts(FrozenModel):
@@ -35,7 +37,7 @@ def earlier_fronts(cache: ProjectCache, front_file: str) -> tuple[Front, ...]:
 def keep_replaced_front(
     cache: ProjectCache, front_file: str, inputs: Fingerprints, recorded_attempt: Callable[[Front], str | None]
 ) -> None:
-    """Add a cached front to its predecessors, if it has been tested and only the costs have changed since.
+    """Add a cached front to its predecessors, if it has been tested and only the costs or thresholds have changed.
 
     Args:
         cache: The project's `.coe` folder.
@@ -44,7 +46,8 @@ def keep_replaced_front(
         recorded_attempt: Returns the attempt that has tested a front, or None if there is none.
     """
     recorded = cache.recorded_inputs(front_file)
-    if _without_costs(recorded) != _without_costs(inputs) or recorded.get(COSTS) == inputs[COSTS]:
+    is_same_search = all(recorded.get(name) == inputs.get(name) for name in (COSTS, THRESHOLDS))
+    if _without_costs(recorded) != _without_costs(inputs) or is_same_search:
         return
 
     earlier = earlier_fronts(cache, front_file)
@@ -59,4 +62,4 @@ def _file_name(front_file: str) -> str:
 
 
 def _without_costs(inputs: Fingerprints) -> Fingerprints:
-    return {name: fingerprint for name, fingerprint in inputs.items() if name not in (COSTS, "coe")}
+    return {name: fingerprint for name, fingerprint in inputs.items() if name not in (COSTS, THRESHOLDS, "coe")}

@@ -4,6 +4,7 @@ from __future__ import annotations
 
 from collections.abc import Sequence
 from contextlib import AbstractContextManager, suppress
+from functools import partial
 
 from coe.members.embedding_store import EmbeddingStore, storing_embeddings
 from coe.project.classifiers.stages.stored_results import stored_result
@@ -12,9 +13,12 @@ from coe.project.layout import EMBEDDED_DATA, EMBEDDINGS
 from coe.storage.versioned import write_fields
 
 
-def embedding_once(project: ProjectFolder) -> AbstractContextManager[EmbeddingStore]:
-    """Return a context in which students embed only the texts that the project has not stored."""
-    return storing_embeddings(project.cache.path(EMBEDDINGS))
+def embedding_once(project: ProjectFolder, step: str = "") -> AbstractContextManager[EmbeddingStore]:
+    """Return a context in which students embed only the texts that the project has not stored.
+
+    A long run of an encoder reports its progress if it has the name of a step.
+    """
+    return storing_embeddings(project.cache.path(EMBEDDINGS), partial(project.progress, step) if step else None)
 
 
 def delete_other_embeddings(project: ProjectFolder, texts: Sequence[str]) -> None:

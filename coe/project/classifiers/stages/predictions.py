@@ -19,6 +19,7 @@ from typing import Any
 import numpy as np
 from numpy.typing import NDArray
 
+from coe.cascade.search import SPLIT
 from coe.data.dataset import DataSet
 from coe.data.images import has_16_bits
 from coe.data.labels import listed
@@ -86,6 +87,13 @@ class Predictions:
         unlogged = pool.model_copy(update={"members": tuple(m for m in pool.members if not m.logged)})
         prompted_models.check_replies(self._project, unlogged, self._students.data)
         return table
+
+    def held_out_table(self) -> PredictionTable:
+        """Return the predictions that the served models repeat, which out-of-fold outputs are not."""
+        return self._held_out(self.table())
+
+    def _held_out(self, table: PredictionTable) -> PredictionTable:
+        return table.rows(table.splits != SPLIT) if self._students.division.is_cross_validated else table
 
     def unverified_table(self) -> PredictionTable:
         """Return the predictions without rerunning any model to verify the cache."""
@@ -242,14 +250,21 @@ class Predictions:
 
         prompted_models.check_replies(project, pool, data)
 
+        run = partial(run_models, project, pool, data, out_of_fold=self._students.out_of_fold_predictions)
         is_resumed = any(RowOutputs(project, pool, member).exists() for member in pool.members)
         if project.file.is_label_free:
             hub_models.compare_or_warn(project, pool, data)
-            return run_models(project, pool, data, progress, checkpoint)
+            return run(progress, checkpoint)
 
-        preflight = hub_models.run_preflight(project, pool, data, is_resumed=is_resumed)
+        # Under cross-validation, the sample is of rows that the students know.
+        sampled = pool
+        if self._students.division.is_cross_validated:
+            own_models = tuple(member for member in pool.members if member.name in project.file.models)
+            sampled = pool.model_copy(update={"members": own_models})
+
+        preflight = hub_models.run_preflight(project, sampled, data, is_resumed=is_resumed)
         if preflight is None:
-            return run_models(project, pool, data, progress, checkpoint)
+            return run(progress, checkpoint)
 
         # Savings can be predicted only from a sample that covers all models.
         promise = project.file.promise
@@ -260,7 +275,7 @@ class Predictions:
             announce(project, sentence)
 
         by_time = preflight.by_time(pool, partial(project.progress, step))
-        return run_models(project, pool, data, by_time, checkpoint, known=preflight.table)
+        return run(by_time, checkpoint, known=preflight.table)
 
     def _checkpointer(
         self, reused: PredictionTable | None, fingerprints: Mapping[str, str]
@@ -368,7 +383,9 @@ class Predictions:
         return not self._project.cache.is_fresh(*self._test_record("verified", member))
 
     def _recheck(self, member: Member, cached: PredictionTable) -> str:
-        return asked_again(member, self._students.pool, self._project.folder, self._students.data, cached)
+        return asked_again(
+            member, self._students.pool, self._project.folder, self._students.data, self._held_out(cached)
+        )
 
     def _mark_verified(self, member: Member) -> None:
         self._project.cache.store_text(*self._test_record("verified", member), member.name)

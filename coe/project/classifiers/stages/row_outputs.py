@@ -13,7 +13,7 @@ import uuid
 import zipfile
 from collections.abc import Callable
 from contextlib import suppress
-from functools import partial
+from dataclasses import replace
 from pathlib import Path
 from typing import Any
 
@@ -42,6 +42,7 @@ SLOW_RUN_S = 3.0
 CHUNK_S = 1.0
 """The least time between two chunks."""
 _ARRAYS = ("keys", "answers", "probs")
+_ROW_FIELDS = ("items", "labels", "splits", "answers", "probs")
 
 
 class RowOutputs(OutputStore):
@@ -154,6 +155,27 @@ class RowOutputs(OutputStore):
         )
 
 
+class _CrossValidatedOutputs(RowOutputs):
+    """The stored outputs of a student, and its out-of-fold outputs for the rows that it has learned.
+
+    The latter are never stored by content: a duplicate that certifies needs the outputs of the student that is served.
+    """
+
+    def __init__(self, project: ProjectFolder, pool: Pool, member: Member, out_of_fold: PredictionTable) -> None:
+        super().__init__(project, pool, member)
+        self._out_of_fold = out_of_fold
+
+    def load(self, data: DataSet) -> PredictionTable:
+        stored = super().load(data.rows(~np.isin(data.items, self._out_of_fold.items)))
+        if stored is None:
+            return self._out_of_fold
+
+        joined: dict[str, Any] = {
+            name: np.concatenate([getattr(self._out_of_fold, name), getattr(stored, name)]) for name in _ROW_FIELDS
+        }
+        return replace(stored, **joined)
+
+
 def run_models(
     project: ProjectFolder,
     pool: Pool,
@@ -161,12 +183,20 @@ def run_models(
     progress: Callable[[int, int], None],
     keep: Callable[[PredictionTable], None] | None = None,
     known: PredictionTable | None = None,
+    out_of_fold: Callable[[Member], PredictionTable | None] = lambda _: None,
 ) -> PredictionTable:
-    """Return `coe.predict` for a project, computed on all cores and only for the rows that are not stored."""
+    """Return `coe.predict` for a project, computed on all cores and only for the rows that are not stored.
+
+    `out_of_fold` returns a student's outputs for the rows that it has learned, which take the place of its own.
+    """
+
+    def store_for(member: Member) -> RowOutputs:
+        if (table := out_of_fold(member)) is not None:
+            return _CrossValidatedOutputs(project, pool, member, table)
+        return RowOutputs(project, pool, member)
+
     with using_all_cores(), embedding_once(project):
-        return predict(
-            pool, project.folder, data, progress, keep, known=known, store_for=partial(RowOutputs, project, pool)
-        )
+        return predict(pool, project.folder, data, progress, keep, known=known, store_for=store_for)
 
 
 def _row_keys(x: NDArray[Any]) -> NDArray[np.bytes_]:

@@ -6,14 +6,18 @@ A student's CPU and GPU versions use the same classifier on their embeddings, so
 from __future__ import annotations
 
 import math
+from collections.abc import Sequence
 from contextlib import closing
 from dataclasses import dataclass
 from functools import cached_property, partial
+from statistics import fmean
 from typing import Any
 
 from numpy.typing import NDArray
 
 from coe.cost import accelerators
+from coe.cost.model import usd_per_busy_s
+from coe.cost.tokens import calls_usd
 from coe.errors import InvalidInput, Problem
 from coe.members.base import as_inputs, make_runner
 from coe.members.code import fingerprint
@@ -30,7 +34,9 @@ from coe.project.folder import ProjectFolder, location
 from coe.storage.parsing import flow_yaml
 from coe.storage.versioned import read_number, write_number
 from coe.students.derived import Float16, family_of
+from coe.students.pretrained import CHARACTERS_PER_TOKEN
 from coe.students.recipe import PretrainedRecipe, Recipe
+from coe.students.sentence_encoder import KernelHead, SentenceEncoder
 from coe.students.training import RECORD, applicable_recipes, recipes_for
 from coe.types import Member
 from coe.types.pool import FROM_LABELS, STUDENT, STUDENTS
@@ -41,6 +47,7 @@ MAX_COST_SHARE = 0.2
 GPU_SPEEDUP = 200.0
 """About how much faster the encoders are on a GPU than on one core."""
 TIMED_ROWS = 8
+REPLY_TOKENS = 5
 
 
 @dataclass(frozen=True)
@@ -68,9 +75,12 @@ class StudentChoice:
     @cached_property
     def recipes(self) -> list[Recipe]:
         """The basic recipes, the encoders that can pay, and the useful variants of both."""
+        applicable = applicable_recipes(self.teacher, self.inputs.pool)
+        bases = [base for base in applicable if base in self.basic or self._is_useful_encoder(base)]
+
         recipes = []
-        for base in applicable_recipes(self.teacher, self.inputs.pool):
-            if base in self.basic or self._is_useful_encoder(base):
+        for base in bases:
+            if not self._is_superseded(base, bases):
                 recipes += [base, *filter(self._is_useful_variant, family_of(base)[1:])]
         return recipes
 
@@ -95,7 +105,34 @@ class StudentChoice:
         # As the only student, it would take half of the rows from the certificates of the user's own cheap models.
         if file.cascade or (len(file.models) > 1 and not self.basic):
             return False
-        return recipe.encoder.estimate_row_s(self._timed_rows) <= MAX_COST_SHARE * self._reference_row_s
+        if recipe.is_large:
+            return file.strong_students and self._can_pay(recipe)
+        return self._is_fast_enough(recipe, self._reference_row_s)
+
+    def _is_superseded(self, recipe: Recipe, others: Sequence[Recipe]) -> bool:
+        """Return whether a recipe is MiniLM's linear head, without probabilities to learn, beside its kernel head."""
+        has_only_answers = self.teacher.logged == "answers" or self.teacher.traits.is_chat
+        has_kernel = any(other.name == KernelHead.name for other in others)
+        is_weaker = recipe.name == SentenceEncoder.name and has_only_answers and has_kernel
+        return is_weaker and self.project.file.strong_students and not self._is_required(recipe)
+
+    def _can_pay(self, recipe: PretrainedRecipe) -> bool:
+        """Return whether a large encoder costs a small part of a call to the reference model.
+
+        The load has no say, since a change of it must not start a new search.
+        """
+        traits = self.teacher.traits
+        if traits.is_api:
+            row_usd = recipe.encoder.estimate_row_s(self._timed_rows) * self._core_second_usd()
+            return row_usd <= MAX_COST_SHARE * self._reference_fee_usd()
+
+        # A language model's server always costs far more. An application is timed later, and may be fast.
+        if traits.is_remote and not self._given_row_s():
+            return traits.is_server or any(map(accelerators.has_datasheet_rates, self._gpus))
+        return self._is_fast_enough(recipe, self._timed_row_s)
+
+    def _is_fast_enough(self, recipe: PretrainedRecipe, reference_row_s: float) -> bool:
+        return recipe.encoder.estimate_row_s(self._timed_rows) <= MAX_COST_SHARE * reference_row_s
 
     def _is_useful_variant(self, recipe: Recipe) -> bool:
         file = self.project.file
@@ -131,6 +168,29 @@ class StudentChoice:
         """The reference model's time for a row, as seconds of one core. A remote or logged one counts as expensive."""
         if self.teacher.traits.is_remote or self.teacher.logged:
             return math.inf
+        return self._timed_row_s
+
+    def _reference_fee_usd(self) -> float:
+        """Estimate the price of one call to a hosted reference model. This needs no API key."""
+        options = self.teacher.options
+        template = f"{options.get('system', '')}{options.get('prompt', '')}"
+        instructions = template.replace("{classes}", ", ".join(self.inputs.pool.classes))
+        characters = len(instructions) + fmean(map(len, self._timed_rows[:, 0].tolist()))
+
+        price = self.pricing.prices.api(str(options["model"]))
+        return float(calls_usd(price, (characters / CHARACTERS_PER_TOKEN, REPLY_TOKENS)))
+
+    def _core_second_usd(self) -> float:
+        """Return the lowest price of the work that one core does in a second, on any instance type at full load."""
+        prices_usd = []
+        for offer in self.pricing.prices.offers:
+            speedup = GPU_SPEEDUP if offer.accelerator in self._gpus else 1.0
+            prices_usd.append(usd_per_busy_s(offer, share=1.0) / speedup)
+        return min(prices_usd)
+
+    @cached_property
+    def _timed_row_s(self) -> float:
+        """The reference model's stated or measured time for a row, as seconds of one core."""
         if given_s := self._given_row_s():
             return min(given_s)
 
@@ -161,6 +221,9 @@ class StudentChoice:
         folder = self.project.folder
         rows = as_inputs(self._timed_rows, self.inputs.pool)
         with placed_on(CPU), closing(make_runner(self.teacher, self.inputs.pool, folder)) as runner, one_thread():
+            if self.teacher.logged and runner.inner.is_too_large():
+                return math.inf
+
             runner.load()
             runner.ask(rows[:1])  # loads what the model loads lazily
             row_s = time_call(partial(runner.ask, rows)).total_s / len(rows)
