@@ -11,7 +11,7 @@ from coe.members.remote import resolved
 from coe.types import Member
 from coe.types.pool import FROM_LABELS, QUANTIZED_STUDENTS, STUDENT
 
-_INT8_STUDENTS = (*QUANTIZED_STUDENTS, f"{STUDENT}minilm", f"{STUDENT}kernel", f"{STUDENT}e5")
+_INT8_STUDENTS = (*QUANTIZED_STUDENTS, f"{STUDENT}minilm", f"{STUDENT}kernel", f"{STUDENT}e5", f"{STUDENT}t5")
 _INT8_OPERATORS = (b"QuantizeLinear", b"DynamicQuantizeMatMul")
 """A quantized ONNX graph converts its activations with one of these, or with DynamicQuantizeLinear."""
 

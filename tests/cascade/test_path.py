@@ -95,7 +95,7 @@ def test_path_is_empty_if_all_models_cost_the_same(table: PredictionTable) -> No
 def test_pooled_path_gives_way_to_thresholds_if_it_costs_more_than_the_candidates(
     table: PredictionTable, front: Front, monkeypatch: pytest.MonkeyPatch
 ) -> None:
-    monkeypatch.setattr(sys.modules[search.__module__], "pooled_path", lambda *_: (front.candidates[0].cascade,))
+    monkeypatch.setattr(sys.modules[search.__module__], "pooled_path", lambda *_, **__: (front.candidates[0].cascade,))
     path = search(table, COSTS, "large", max_loss=0.03).path
     assert path
     assert front.candidates[0] not in path

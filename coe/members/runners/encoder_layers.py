@@ -100,20 +100,28 @@ class Exit:
 
 
 class LayerStack:
-    """The layers of a transformer, ready to run."""
+    """The layers of a transformer."""
 
     def __init__(self, graphs: Sequence[Path | bytes]) -> None:
-        self._sessions = [open_session(graph) for graph in graphs]
+        self._graphs = graphs
+        self._sessions: list[Any] = []
         self.depth = len(graphs) - 1
+
+    def load(self) -> None:
+        """Open the graphs, which takes up to a second. Otherwise, the first text does."""
+        if not self._sessions:
+            self._sessions = [open_session(graph) for graph in self._graphs]
 
     @classmethod
     def from_folder(cls, folder: Path) -> LayerStack:
-        """Open the graphs in a student's folder."""
+        """Return the layers in a student's folder."""
         count = len(list(folder.glob("layer-*.onnx")))
         return cls([folder / layer_file(number) for number in range(count)])
 
     def embed(self, texts: TokenIds) -> HiddenStates:
         """Return the input of the first layer."""
+        self.load()
+
         lengths = np.array([len(ids) for ids in texts], dtype=np.int64)
         inputs = {
             "ids": np.concatenate(texts, dtype=np.int64),

@@ -72,6 +72,8 @@ class Encoder:
         self._tokenizer = Tokenizer.from_file(str(folder / TOKENIZER))
         self._table = np.load(folder / TABLE) if (folder / TABLE).exists() else None
         self.layers = LayerStack.from_folder(folder) if (folder / layer_file(0)).exists() else None
+        if self.layers is not None and current_store() is None:  # a store may have all the embeddings
+            self.layers.load()
         if self._table is None and self.layers is None:
             self._session = open_session(folder / GRAPH)
             self._inputs = [declared.name for declared in self._session.get_inputs()]
@@ -106,6 +108,9 @@ class Encoder:
         return EncoderId.of([self._folder / TOKENIZER, *self._folder.glob("*.onnx")])
 
     def _encode_in_threads(self, texts: TokenIds) -> NDArray[np.float32]:
+        if self.layers is not None:
+            self.layers.load()
+
         parts = [texts[start : start + THREAD_TEXTS] for start in range(0, len(texts), THREAD_TEXTS)]
         with ThreadPoolExecutor(spare_threads()) as executor:
             return np.concatenate(list(executor.map(self.encode_ids, parts)))
