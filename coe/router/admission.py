@@ -29,6 +29,8 @@ QUIET_INTERVALS = 3
 MAX_SHEDDING_INTERVALS = 200
 """A queue must then stand again, in case the small batches of a low limit are all that keeps up the overload."""
 
+MIN_BATCHES = 2
+"""The full batches that a tier always has room for, until its limit adapts."""
 MIN_BATCH_FILL = 0.25
 """While a tier sheds load, the limit allows at least this share of a batch per replica. Otherwise it is a whole one."""
 TARGET_SHARE = 0.8
@@ -120,7 +122,9 @@ def own_time_s(state: Admission) -> float:
 
 def work_within(state: Admission, time_s: float) -> float:
     """Return the queries that the tier answers in some time, and at least enough to keep its replicas busy."""
-    return max(max(2, state.replicas) * state.batch_size, throughput_per_s(state) * max(time_s, state.backlog_s))
+    return max(
+        max(MIN_BATCHES, state.replicas) * state.batch_size, throughput_per_s(state) * max(time_s, state.backlog_s)
+    )
 
 
 def initial_limit(state: Admission) -> float:
@@ -137,7 +141,8 @@ def limit(state: Admission) -> float:
 def has_room(state: Admission, held: int, gives_way: bool) -> bool:
     """Return whether one more query fits. One that gives way, such as a deferred one, may fill half of the tier."""
     if not gives_way:
-        return held + 1 <= limit(state)
+        is_below_any_limit = not state.is_adapting and held < MIN_BATCHES * state.batch_size
+        return is_below_any_limit or held + 1 <= limit(state)
     return 2 * held < limit(state) or (not state.is_shedding and held < state.replicas * state.batch_size)
 
 

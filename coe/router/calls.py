@@ -636,14 +636,16 @@ class TierCaller:
 
     def _track_slowness(self, placement: Placement, duration_s: float, work: float) -> None:
         """Mark a placement as slow or not, by the duration and the work of its latest call."""
-        # A call may have to wait for one full batch at the replica before its own.
-        round_trip_s = self._context.round_trip_s.get(placement.deployment, 0.0)
-        planned_s = placement.full_s + placement.work_s(max(work, placement.batch_size)) + round_trip_s
-
-        if duration_s > planned_s + SLOW_CALL_MARGIN * self._slo_s:
+        beyond_margin_s = duration_s - SLOW_CALL_MARGIN * self._slo_s
+        if beyond_margin_s > 0 and beyond_margin_s > self._planned_call_s(placement, work):
             self._slow_deployments.add(placement.deployment)
         else:
             self._slow_deployments.discard(placement.deployment)
+
+    def _planned_call_s(self, placement: Placement, work: float) -> float:
+        """Return the planned duration of a call that waits for one full batch at the replica before its own."""
+        round_trip_s = self._context.round_trip_s.get(placement.deployment, 0.0)
+        return placement.full_s + placement.work_s(max(work, placement.batch_size)) + round_trip_s
 
     def _record_call(
         self,
