@@ -290,19 +290,12 @@ def balanced_solution(problem: PlacementProblem, replicas: Sequence[int]) -> Sol
 
 
 def _pool_ranges(types: Mapping[Pool, Sequence[ReplicaType]], free: _Free) -> Iterator[_Free]:
-    """Yield each range of pools in order of a model's time for one item.
+    """Yield each range of pools in order of a model's time for one item, and then of its throughput."""
+    ranks = {pool: (round(types[pool][0].batch_s[1], 9), round(types[pool][0].full_per_s, 6)) for pool, _ in free}
+    groups = [[entry for entry in free if ranks[entry[0]] == rank] for rank in sorted(set(ranks.values()))]
 
-    GPUs that kernel launches limit have the same time, but not the same throughput. Either may be the one to leave to
-    another model, so they come in both orders.
-    """
-    for direction in (1, -1):
-        ranks = {
-            pool: (round(types[pool][0].batch_s[1], 9), direction * round(types[pool][0].full_per_s, 6))
-            for pool, _ in free
-        }
-        groups = [[entry for entry in free if ranks[entry[0]] == rank] for rank in sorted(set(ranks.values()))]
-        for first, end in combinations(range(len(groups) + 1), 2):
-            yield tuple(chain(*groups[first:end]))
+    for first, end in combinations(range(len(groups) + 1), 2):
+        yield tuple(chain(*groups[first:end]))
 
 
 def _filled(types: Sequence[ReplicaType], devices: float, max_share: float) -> tuple[ReplicaType, int] | None:

@@ -23,7 +23,7 @@ from dataclasses import dataclass
 from functools import cache, cached_property
 from typing import NamedTuple
 
-from coe.cost.capacity import IN_FLIGHT_PER_REPLICA, routers_needed
+from coe.cost.capacity import routers_needed
 from coe.cost.model import SECONDS_PER_HOUR
 from coe.planner.batch_sizes import column_at, column_series
 from coe.planner.candidates import Candidate
@@ -215,23 +215,13 @@ class ModelChoices:
             sizes = _BATCH_SIZES - {column.batch_size for column in series}
             columns += [column_at(series, n) for n in sorted(sizes) if series[0].batch_size < n < series[-1].batch_size]
 
-        largest = max(column.batch_size for column in columns)
         small_share = min(0.5, max(column.share for column in columns))
         by_size: dict[int, list[Column]] = {}
         for column in columns:
             replicas = self.peak_per_s / self._problem.capacity_per_s(column)
-            if (column.share >= small_share or replicas <= _MAX_SMALL_REPLICAS) and self._can_be_fed(column, largest):
+            if column.share >= small_share or replicas <= _MAX_SMALL_REPLICAS:
                 by_size.setdefault(column.batch_size, []).append(column)
         return by_size
-
-    def _can_be_fed(self, column: Column, largest_batch_size: int) -> bool:
-        """Return whether the calls in flight bring a replica its load. With tiny batches, it waits for round trips."""
-        if column.api or column.profile.token_rates or column.batch_size == largest_batch_size:
-            return True
-
-        call_s = column.batch_size / column.full_per_s[0] + column.profile.hop_p99_s
-        rate_per_s = min(self.peak_per_s, self._problem.capacity_per_s(column))
-        return rate_per_s * call_s <= IN_FLIGHT_PER_REPLICA * column.batch_size
 
     def _count_extra_routers(self, batch_size: int) -> int:
         """Return the routers beyond the problem's that this batch size needs, if the other tiers use their largest."""

@@ -457,7 +457,6 @@ def _deployments(site: Site, choice: Choice, replicas: FloatArray, capacity: Flo
 
 
 def _narrowed(ranked: Sequence[_Partial]) -> list[_Partial]:
-    """Return the partial layouts on the most promising hardware, and on the best with each type for the routers."""
+    """Return the partial layouts on the most promising hardware."""
     best = set(list(dict.fromkeys(partial.hardware for partial in ranked))[:_HARDWARE_CHOICES])
-    best |= set({partial.router.node_type: partial.hardware for partial in reversed(ranked)}.values())
     return [partial for partial in ranked if partial.hardware in best]

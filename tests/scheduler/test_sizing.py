@@ -19,7 +19,9 @@ from coe.scheduler.sizing import ModelSizing
 from coe.simulator.router_run import run_routers
 from coe.simulator.verify import verdict
 from coe.types import BatchTiming
+from tests.support.published_data import DATA, needs_data
 
+PROTEUS = "throughput_proteus/aggregate_profiled.csv"
 ON_CPUS = {"large": {"core": {1: 0.08, 8: 0.6}}}
 
 
@@ -99,12 +101,23 @@ def test_a_plan_of_three_tiers_is_proved_if_cheaper_nodes_are_too_slow_only_in_t
 
 
 @pytest.mark.slow
-def test_a_narrow_miss_moves_a_replica_before_it_rents_a_node():
+def test_a_fleet_is_as_small_as_a_random_search_finds():
     request = draw_project(51_060).request
     best = cheapest_fleet(request).best
 
     # `benchmarks.planning.opponent` finds a layout on seven nodes.
     assert best.solution.nodes == {"c7i.xlarge": 7}
+
+
+@pytest.mark.slow
+@needs_data(PROTEUS)
+def test_a_narrow_miss_moves_a_replica_before_it_rents_a_node(monkeypatch):
+    project = draw_project(51_014, DATA / PROTEUS)
+    usd_per_hour = project.invoice_usd_per_hour()
+
+    monkeypatch.setattr(Layouts, "neighbors", lambda *_: ())
+
+    assert usd_per_hour < project.invoice_usd_per_hour()
 
 
 @pytest.mark.slow
