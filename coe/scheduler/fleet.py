@@ -12,7 +12,9 @@ placement so far. The passes (`coe.scheduler.fleet_passes`) are:
 5. It also gets the exact bounds of large candidates, if those could prove it optimal.
 
 A placement counts only if `Judge` accepts it. It is proved optimal only if it costs no more than every lower bound.
-If there is none, the search is repeated with deployments that are late for less traffic than the SLO allows.
+
+Two results make all passes run again. Without any placement, they admit deployments that are late for less traffic
+than the SLO allows. If they have added routers that the request allows only when needed, they keep to one router.
 """
 
 from __future__ import annotations
