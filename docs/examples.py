@@ -11,16 +11,17 @@ together, under the name of that folder. These parts of a page take effect:
 - A block whose first line is `# NAME.EXT` is written to that file. With `# NAME.yaml (changed keys)`, it replaces
   top-level keys of the file, and `null` removes a key.
 - An image in `plots/` is copied from the file of that name that an earlier command wrote.
-- `<!-- example: starter -->` enters a fresh copy of the quickstart's project, as `coe check` leaves it.
+- `<!-- example: starter -->` enters a fresh copy of the project of a plain `coe init`, as `coe check` leaves it.
 - `<!-- example: run COMMAND -->` runs a command without showing it.
 - `<!-- example: skip -->` leaves out the next block.
-- `<!-- example: live -->` leaves the next block to the manual's run on Ray, which makes its own project and ignores
-  `starter`. To renew these blocks: `pytest tests/serving/test_manual.py --golden-renew`.
+- `<!-- example: live -->` leaves the next block to a run on Ray, which ignores `starter`. To renew these blocks:
+  `pytest --golden-renew tests/serving/test_manual.py tests/serving/test_readme.py`.
 - `<!-- example: varies -->` compares only the words of the next block, since its figures depend on timings.
 
 The cells of a notebook run in the same way, and show what they print.
 
-Dates and line breaks are never compared. Show no line whose words depend on the speed of the machine.
+Dates and line breaks are never compared. Show no line whose words depend on the speed of the machine. The manual must
+show every warning of its commands.
 """
 
 from __future__ import annotations
@@ -59,12 +60,13 @@ _PART = re.compile(
 )
 _FILE_NAME = re.compile(r"# (?P<name>[\w./-]+\.\w+)(?P<is_partial> \(changed keys\))?\n")
 _COMMAND = re.compile(r"^\$ ((?:.*\\\n)*.*)\n", flags=re.MULTILINE)
+_WARNINGS = re.compile(r"^Warnings\n(?:  .*\n?)+", flags=re.MULTILINE)
 _DATE = re.compile(r"\d{4}-\d\d-\d\d")
 _FIGURE = re.compile(r"\d+(?:[.,:]\d+)*(?:e[-+]\d+)?(?: (?:µs|ms|s|min|h)\b)?")
 
 
 class ExampleError(Exception):
-    """A command of a page ended with another exit code than the page states."""
+    """A command ended with another exit code than its page states, or the manual omits its warnings."""
 
 
 # --- Output -----------------------------------------------------------------------------------------------------------
@@ -90,6 +92,15 @@ def is_current(shown: str, printed: str, *, varies: bool = False) -> bool:
 
     printed = _mask(printed, varies=varies).strip()
     return re.fullmatch(".*".join(patterns), printed, flags=re.MULTILINE | re.DOTALL) is not None
+
+
+def omits_warnings(shown: str, printed: str) -> bool:
+    """Return whether the shown output lacks any words of the printed warnings."""
+
+    def words(text: str) -> str:
+        return _mask(" ".join(text.split()), varies=True)
+
+    return any(words(warnings) not in words(shown) for warnings in _WARNINGS.findall(printed))
 
 
 def _closest_line(shown_line: str, lines: list[str], start: int) -> int:
@@ -162,17 +173,22 @@ def run_command(command: str) -> str:
     return output + (error[0] if code and error else "")
 
 
-def _run_console_block(block: str, run: Callable[[str], str], *, varies: bool) -> str:
+def _run_console_block(block: str, run: Callable[[str], str], *, varies: bool, needs_warnings: bool) -> str:
     """Run the commands of a block, and return the block with their current output."""
     updated, *parts = _COMMAND.split(block)
     commands = parts[::2]
     outputs = [(shown, run(command)) for command, shown in zip(commands, parts[1::2], strict=True)]
-    if all(is_current(shown, printed, varies=varies) for shown, printed in outputs):
-        return block
 
-    # All outputs are replaced together, so that varying figures come from one run.
-    for command, (shown, printed) in zip(commands, outputs, strict=True):
-        updated += f"$ {command}\n{update_output(shown, printed)}"
+    if all(is_current(shown, printed, varies=varies) for shown, printed in outputs):
+        updated = block
+    else:
+        # All outputs are replaced together, so that varying figures come from one run.
+        for command, (shown, printed) in zip(commands, outputs, strict=True):
+            updated += f"$ {command}\n{update_output(shown, printed)}"
+
+    for command, (_, printed) in zip(commands, outputs, strict=True):
+        if needs_warnings and omits_warnings(updated, printed):
+            raise ExampleError(f"the page must show the warnings of `{command}`:\n{printed}")
     return updated
 
 
@@ -211,14 +227,14 @@ def has_examples(page: Path) -> bool:
     return "```console\n$ " in page.read_text(encoding="utf-8")
 
 
-def run_page(page: Path, workspace: Path) -> dict[Path, str]:
-    """Run the examples of a page in a new folder under `workspace`.
+def run_page(page: Path, workspace: Path, run_live: Callable[[str], str] | None = None) -> dict[Path, str]:
+    """Run the examples of a page in a new folder under `workspace`. The arguments are those of `run_manual`.
 
     Returns:
         The current content of each stale file, which is the page or one of its plots.
     """
     with contextlib.chdir(tempfile.mkdtemp(dir=workspace)):
-        return _run_page_here(page, workspace)
+        return _run_page_here(page, workspace, run_live)
 
 
 def manual_pages() -> list[Path]:
@@ -262,7 +278,9 @@ def _run_page_here(page: Path, workspace: Path, run_live: Callable[[str], str] |
             if "skip" in options or ("live" in options and run_live is None):
                 return part[0]
             if part["language"] == "console":
-                return f"```console\n{_run_console_block(part['block'], run, varies='varies' in options)}```"
+                varies = "varies" in options
+                block = _run_console_block(part["block"], run, varies=varies, needs_warnings=page.parent == MANUAL)
+                return f"```console\n{block}```"
             _write_file(part["block"])
         return part[0]
 

@@ -17,6 +17,7 @@ import subprocess
 import sys
 import time
 from collections.abc import Sequence
+from itertools import dropwhile
 from pathlib import Path
 
 from benchmarks.diagram.picture import draw
@@ -24,6 +25,7 @@ from docs.examples import DOCS, update_output
 
 ROOT = DOCS.parent
 README = ROOT / "README.md"
+QUICKSTART = DOCS / "quickstart.md"
 DIGITS = ROOT / "deployments" / "digits"
 DIGITS_README = DIGITS / "README.md"
 ZERO_SHOT = ROOT / "deployments" / "zero-shot"
@@ -51,6 +53,29 @@ def write_outputs(page: Path, printed: dict[str, str]) -> None:
         return f"$ {command}\n{update_output(shown, printed[command])}" if shown else match[0]
 
     page.write_text(COMMAND_AND_OUTPUT.sub(updated, page.read_text(encoding="utf-8")), encoding="utf-8")
+
+
+def first_example() -> tuple[list[str], str]:
+    """Return the commands of the README's first example, and the output that it shows."""
+    section = README.read_text(encoding="utf-8").partition("\n## Try it\n")[2].partition("\n## ")[0]
+    commands = "".join(re.findall(r"```sh\n(.*?)```", section, flags=re.DOTALL)).splitlines()
+    (output,) = re.findall(r"```text\n(.*?)```", section, flags=re.DOTALL)
+    return commands, output
+
+
+def quickstart_session() -> str:
+    """Return the quickstart's output from its query on, of which the README shows an excerpt."""
+    outputs = shown_outputs(QUICKSTART)
+    commands, _ = first_example()
+    from_query = dropwhile(lambda command: not command.startswith("curl "), commands)
+    return "".join(outputs[command] for command in from_query)
+
+
+def renew_first_example() -> None:
+    """Copy the quickstart's output into the README."""
+    _, shown = first_example()
+    text = README.read_text(encoding="utf-8")
+    README.write_text(text.replace(shown, update_output(shown, quickstart_session()), 1), encoding="utf-8")
 
 
 def run_demo(folder: Path, options: Sequence[str] = ()) -> str:

@@ -66,6 +66,19 @@ def test_varying_output_is_compared_by_its_words():
     assert not is_current("...\nLasted 900 ms.\n", PRINTED, varies=True)
 
 
+def test_the_manual_must_show_every_warning(tmp_path, monkeypatch):
+    monkeypatch.setattr(examples, "MANUAL", tmp_path)
+    command = r"printf 'Saved.\nWarnings\n  - One.\n  - Two.\n\nEnd.\n'"
+    page = tmp_path / "page.md"
+
+    page.write_text(f"```console\n$ {command}\n...\nWarnings\n  - One.\n  - Two.\n...\n```\n")
+    assert run_page(page, tmp_path) == {}
+
+    page.write_text(f"```console\n$ {command}\n...\nWarnings\n  - One.\n...\n```\n")
+    with pytest.raises(ExampleError, match="must show the warnings"):
+        run_page(page, tmp_path)
+
+
 def test_an_update_keeps_the_omissions():
     assert update_output("...\nTiers\n  large 20%\n...\n", PRINTED) == "...\nTiers\n  first  100%\n  large  14%\n...\n"
 

@@ -1,11 +1,10 @@
-"""The quickstart's commands do what it says, as a newcomer types them."""
+"""The quickstart's commands do what it says, as a newcomer types them. `--golden-renew` updates its output."""
 
 from __future__ import annotations
 
 import json
 import os
 import re
-import shlex
 import subprocess
 import sys
 from pathlib import Path
@@ -17,11 +16,13 @@ from coe.cluster.labels import SERVE_ENV
 from coe.deploy import local_cluster
 from coe.deploy.local_cluster import free_port
 from coe.project.classifiers.bills import ESTIMATED
-from docs.examples import is_current
+from docs.examples import is_current, run_page
+from docs.front_page import QUICKSTART, renew_first_example, shown_outputs
+from tests.serving.reader_case import new_reader
 
 ROOT = Path(__file__).parent.parent.parent
 README = (ROOT / "README.md").read_text(encoding="utf-8")
-QUICKSTART = (ROOT / "docs" / "quickstart.md").read_text(encoding="utf-8")
+SAVING = r"\$[\d,]+ a month saved \(\d+%\)"
 
 
 def test_readme_and_contributing_name_the_commands_of_ci_and_make_knows_them() -> None:
@@ -59,27 +60,49 @@ for program, *words in json.load(sys.stdin):
 
 @pytest.mark.smoke
 @pytest.mark.serving
-def test_a_newcomer_goes_from_an_empty_folder_to_a_bill(tmp_path: Path) -> None:
-    """Every line of the quickstart; before the last one, `coe down`, an edit and `coe up` again. They are typed in a process
-    of its own, since this one may be connected to another cluster."""
-    assert re.findall(r"```sh\n(.*?)```", QUICKSTART, flags=re.DOTALL) == ["pip install .\n"]
-    shown = dict(re.findall(r"^\$ (.*)\n((?:(?!\$ |```).*\n)*)", QUICKSTART, flags=re.MULTILINE))
-    lines = [shlex.split(line) for line in shown]
-    assert {words[0] for words in lines} == {"coe", "cd", "curl"}
-    port = free_port()  # 8000 may be taken
-    *commands, last = [[word.replace("localhost:8000", f"localhost:{port}") for word in words] for words in lines]
-    assert last == ["coe", "down"]
-    other_port = ["replace", "coe.yaml", "\ndata:", f"\nservice: {{port: {port}}}\ndata:"]
-    cd = next(at for at, words in enumerate(commands) if words[0] == "cd")
-    less_work = [
-        "replace",
-        "models.py",
-        "20_000",
-        "5_000",
-    ]  # of the large model: `coe check` waits for it most of the time
-    commands[cd + 1 : cd + 1] = [other_port, less_work]
+def test_a_newcomer_goes_from_an_empty_folder_to_a_bill(tmp_path: Path, pytestconfig: pytest.Config) -> None:
+    assert re.findall(r"```sh\n(.*?)```", QUICKSTART.read_text(encoding="utf-8"), re.DOTALL) == ["pip install .\n"]
+
+    with new_reader() as reader:
+        stale = run_page(QUICKSTART, tmp_path, reader.run)
+
+    if pytestconfig.getoption("--golden-renew"):
+        for page, content in stale.items():
+            page.write_text(content, encoding="utf-8")
+        renew_first_example()
+
+    shown = shown_outputs(QUICKSTART)
+    *exact, bench, report = reader.printed
+    for command in exact:
+        assert is_current(shown[command], reader.printed[command]), command
+
+    # A machine that falls behind the load words its report differently, but has the same plan and the same rent.
+    bill = " ".join(reader.printed[report].split())
+    assert re.search(r"accuracy [\d.]+%; latency p50", reader.printed[bench])
+    assert re.search(SAVING, shown["coe check"])[0] in bill
+    assert re.search(r"cost +(\$[\d,]+ a month)", shown["coe check"])[1] in bill
+    assert ESTIMATED in bill
+
+
+@pytest.mark.serving
+def test_the_starter_runs_in_the_background_until_coe_down(tmp_path: Path) -> None:
+    """The commands are typed in a process of their own, since this one may be connected to another cluster."""
+    port = free_port()
+    query = json.dumps({"items": [{"input": [0.1] * 8}]})
+    commands = [
+        ["coe", "init", "starter"],
+        ["cd", "starter"],
+        ["replace", "coe.yaml", "\ndata:", f"\nservice: {{port: {port}}}\ndata:"],
+        ["replace", "models.py", "20_000", "500"],  # otherwise `coe check` mostly waits for the large model
+        ["coe", "check"],
+        ["coe", "up", "--local"],
+        ["curl", f"localhost:{port}/predict", "--json", query],
+        ["coe", "bench", "--load", "50/s", "--seconds", "4"],
+        ["coe", "report", "--bench"],
+    ]
     again = [["coe", "report"], ["replace", "coe.yaml", "2000/s", "1800/s"], ["coe", "up", "--local"]]
-    folder = tmp_path / commands[cd][1]
+    folder = tmp_path / "starter"
+
     try:
         done = subprocess.run(
             [sys.executable, "-c", TYPIST],
@@ -94,10 +117,8 @@ def test_a_newcomer_goes_from_an_empty_folder_to_a_bill(tmp_path: Path) -> None:
         print(done.stdout)
         assert done.returncode == 0, done.stderr
         printed = dict(zip([" ".join(c[:2]) for c in commands], done.stdout.split("\0"), strict=False))
-        assert is_current(shown["coe check"], printed["coe check"]), "on any machine"
-        assert is_current(shown["coe up --local"], printed["coe up"], varies=True)
-        saving = re.search(r"\$\d+ a month saved \(\d+%\)", shown["coe check"])[0]
-        assert saving in shown["coe report --bench"]
+        saving = re.search(SAVING, printed["coe check"])[0]
+        assert saving == "$326 a month saved (71%)", "on any machine"
         assert f"At the planned load: about {saving}" in " ".join(printed["coe report"].split())
         assert "is ready. Dashboard: http://127.0.0.1:" in printed["coe up"]
         assert '"answer":"inside"' in printed[f"curl localhost:{port}/predict"]
