@@ -189,7 +189,7 @@ class FleetSearch:
             is_too_cheap = self._usd_per_hour(completed) + self._optional_fees_usd_per_hour < self._min_usd_per_hour
             if is_too_cheap or _supply_of(completed).min() < 1:
                 return False
-            if not self._layouts.is_promising(nodes):
+            if not self._is_promising(nodes):
                 return False
 
             self._work += 1
@@ -245,6 +245,10 @@ class FleetSearch:
         narrow = [layout for layout in layouts if self._misses_narrowly(candidate, layout)]
         neighbors = [neighbor for layout in narrow for neighbor in self._layouts.neighbors(layout)]
         return self._tune(candidate, nodes, neighbors)
+
+    def _is_promising(self, nodes: Nodes) -> bool:
+        shorter = self._short_waits(self._problem.router_replicas)
+        return self._layouts.is_promising(nodes) or any(with_wait.is_promising(nodes) for _, with_wait in shorter)
 
     def _list_short_waits(self, routers: int) -> list[tuple[Candidate, Layouts]]:
         """Return the variants with the shorter waits, and with at least these routers to make their calls."""

@@ -6,6 +6,7 @@ from dataclasses import replace
 import pytest
 
 from benchmarks.planning.hard_projects import draw_project
+from benchmarks.planning.mixed_projects import mixed_project
 from benchmarks.planning.monotonicity import LAWS, apply_edit, compare, compare_in_folders, invoice_usd
 from benchmarks.planning.month_projects import month_plan, month_project
 from benchmarks.planning.small_projects import contested_project
@@ -68,6 +69,11 @@ def test_the_laws_hold_for_large_fleets(seed, laws):
 @needs_data(PROTEUS)
 def test_a_fleet_without_a_layout_at_the_full_wait_gets_a_shorter_one():
     assert_laws_hold(compare(draw_project(110_013, DATA / PROTEUS), 110_013, ["twice the load"]))
+
+
+@pytest.mark.slow
+def test_one_more_type_does_not_hide_a_fleet_that_needs_a_shorter_wait():
+    assert_laws_hold(compare(mixed_project(230_008), 230_008, ["one more type"]))
 
 
 @pytest.mark.slow
