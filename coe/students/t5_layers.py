@@ -16,8 +16,8 @@ from onnx import TensorProto
 from coe.students.bert_weights import Affine
 from coe.students.onnx_graph import Graph, float_matrix, integer_vector
 
-FLOAT16_DIVISOR = 8
-"""Sentence-T5's hidden states reach 84,000, and float16 ends at 65,504."""
+FLOAT16_DIVISOR = 32
+"""Sentence-T5's hidden states reach 240,000 on ordinary sentences, and float16 ends at 65,504."""
 
 
 def shrink_hidden_states(model: Any) -> None:

@@ -35,11 +35,26 @@ SENTENCES = [
 ]
 
 
-def in_float32(model, texts):
+def embeddings(model, texts):
     run = in_torch(mean_pooled(model)).run
     return np.concatenate(
         [run({"input_ids": np.array([ids]), "attention_mask": np.ones((1, len(ids)))}) for ids in texts]
     )
+
+
+def largest_value(model, texts):
+    """Return the largest value that any module with weights reads."""
+    largest = []
+    modules = [module for module in model.encoder.block.modules() if hasattr(module, "weight")]
+    modules.append(model.encoder.final_layer_norm)
+    hooks = [
+        module.register_forward_pre_hook(lambda _, x: largest.append(float(x[0].abs().max()))) for module in modules
+    ]
+
+    embeddings(model, texts)
+    for hook in hooks:
+        hook.remove()
+    return max(largest)
 
 
 def cosines(first, second):
@@ -49,7 +64,7 @@ def cosines(first, second):
 def test_the_graphs_compute_the_encoder_of_transformers_at_every_length():
     model = tiny_t5(vocabulary=20)
     texts = [np.random.default_rng(length).integers(20, size=length).tolist() for length in (1, 2, 9, 40, 256)]
-    expected = in_float32(model, texts)
+    expected = embeddings(model, texts)
 
     assert LayerStack(list(t5_graphs(model, 256, is_int8=False))).encode(texts) == pytest.approx(expected, abs=1e-4)
     assert cosines(LayerStack(list(t5_graphs(model, 256, is_int8=True))).encode(texts), expected).min() > 0.99
@@ -130,18 +145,13 @@ def test_both_variants_of_the_real_t5_match_float32_although_its_hidden_states_o
     int8 = Encoder(folder / "t5")
     texts = int8.tokenize(SENTENCES)
     model = transformers.T5EncoderModel.from_pretrained(T5.model, revision=T5.revision, dtype=torch.float32).eval()
-    expected = in_float32(model, texts)
+    expected = embeddings(model, texts)
     assert cosines(int8.encode(SENTENCES), expected).min() > 0.98
 
-    def largest_hidden_state(model):
-        with torch.no_grad():
-            outputs = (model(torch.tensor([ids]), output_hidden_states=True) for ids in texts[:4])
-            return max(float(states.abs().max()) for output in outputs for states in output.hidden_states)
-
     half = transformers.T5EncoderModel.from_pretrained(folder / "t5.float16").half().eval()
-    assert cosines(in_float32(half, texts[:4]), expected[:4]).min() > 0.9999
+    assert cosines(embeddings(half, texts), expected).min() > 0.9999
 
-    unscaled = largest_hidden_state(model)
+    largest_float16 = torch.finfo(torch.float16).max
+    assert largest_value(model, texts) > 3 * largest_float16
     shrink_hidden_states(model)
-    assert unscaled > 0.5 * torch.finfo(torch.float16).max
-    assert largest_hidden_state(model) == pytest.approx(unscaled / 8, rel=1e-3)
+    assert largest_value(model, texts) < largest_float16 / 4
