@@ -20,6 +20,8 @@ from coe.utils.machine_failures import is_machine_failure
 
 log = logging.getLogger("coe.students")
 
+MAX_COPY_ROWS = 20_000
+"""A copy only guides the search, so it need not take as long to train as the student of a long file."""
 _COPY = "student"
 
 
@@ -51,7 +53,8 @@ def out_of_fold_outputs(
         progress(done, len(numbers))
         is_in_fold = folds == fold
         with TemporaryDirectory() as scratch:
-            copy = _train_copy(recipe, student, data.rows(np.flatnonzero(data_folds != fold)), Path(scratch))
+            others = data.rows(np.flatnonzero(data_folds != fold)).sample(MAX_COPY_ROWS)
+            copy = _train_copy(recipe, student, others, Path(scratch))
             if copy is not None:
                 answers[is_in_fold], probs[is_in_fold] = _predict(copy, data, Path(scratch), x[is_in_fold])
 

@@ -17,6 +17,8 @@ from coe.types import IntArray, Probabilities
 PARTS = 4
 """The training rows are divided into this many parts, each of which trains one head."""
 MIN_PART_ROWS = 50
+ENOUGH_ROWS = 20_000
+"""Heads of many rows differ little, so only as many parts are trained as have this many rows together."""
 LIMIT_FACTORS = np.linspace(0.5, 1.5, 11)
 """The escalations at one limit depend on a few rows, so they are averaged over these multiples of it."""
 
@@ -65,6 +67,7 @@ def measure_learning_curve(
 
     order = np.random.default_rng(data.seed).permutation(len(data.x))
     parts = [data.rows(np.sort(rows)) for rows in np.array_split(order, PARTS)]
+    parts = parts[: max(1, ENOUGH_ROWS // len(parts[-1].x))] if len(order) > ENOUGH_ROWS else parts
     if any(len(part.x) < MIN_PART_ROWS or len(np.unique(part.answers)) < 2 for part in parts):
         return None
 
