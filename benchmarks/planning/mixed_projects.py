@@ -87,11 +87,11 @@ def mixed_kind(seed: int) -> str:
     return KINDS[seed % len(KINDS)]
 
 
-def mixed_project(seed: int, traces: Sequence[Path] = ()) -> MixedProject:
-    """Return a seed's project. Half of the autoscaled ones replay one of the traces, if there are any."""
+def mixed_project(seed: int, traces: Sequence[Path] = (), kind: str | None = None) -> MixedProject:
+    """Return a seed's project, of its own kind by default. Half of the autoscaled ones replay a trace, if given any."""
     rng = np.random.default_rng([seed, 7])
     project = contested_project(2 * seed + (rng.random() < 0.25))
-    kind = mixed_kind(seed)
+    kind = kind or mixed_kind(seed)
 
     if kind.startswith("link"):
         project = with_link(project, rng)
