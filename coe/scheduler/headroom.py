@@ -18,6 +18,7 @@ from typing import NamedTuple
 
 import numpy as np
 
+from coe.cascade.evaluate import route
 from coe.report.money import SAME
 from coe.scheduler.floors import can_choose_floor, with_floor_for_load
 from coe.scheduler.request import PlanRequest
@@ -25,10 +26,12 @@ from coe.simulator import verify
 from coe.simulator.arrivals import poisson, stream
 from coe.simulator.compiled_run import run_compiled
 from coe.simulator.month import Replay, fleet_capacity_per_s, replay_load, resize, resize_for_peak, running_replicas
-from coe.simulator.network import external_capacity_per_s
+from coe.simulator.network import as_called, external_capacity_per_s, network_of
 from coe.types import FloatArray, Plan, Profiles, Scaling
+from coe.types.fingerprints import fingerprint_of
 from coe.types.loads import Headroom, LoadCurve
 from coe.types.tables import PredictionTable
+from coe.utils.memo import Memo
 
 TARGETS = tuple(percent / 100 for percent in range(90, 25, -5))
 """The target utilizations to try, highest first."""
@@ -51,6 +54,9 @@ _MAX_QUERIES = 300_000
 _CLOSE_SIZES = 5
 _NEGLIGIBLE = 0.01
 """A fleet hardly queues if, at the highest target, it has less than this share of the allowed late queries."""
+
+_simulated_fleets: Memo[FloatArray] = Memo(max_results=256)
+"""A layout is simulated when its target is chosen, and again when it is evaluated. Its small fleets are the same."""
 
 
 @dataclass(frozen=True)
@@ -267,6 +273,15 @@ def _fleets(plan: Plan, load: LoadCurve, scaling: Scaling) -> Iterator[tuple[flo
 
 def _late_by_utilization(fleet: Plan, capacity_per_s: float, profiles: Profiles, sample: PredictionTable) -> FloatArray:
     """Return a fleet's share of late queries at each of `_UTILIZATIONS`."""
+    routing = as_called(fleet, route(fleet.cascade, sample))
+    queries = (routing, sample.prevalence, sample.weights)
+    key = fingerprint_of((network_of(fleet, profiles, sample), queries, capacity_per_s, fleet.workload.latency_s))
+    return _simulated_fleets.get(key, lambda: _simulate_utilizations(fleet, capacity_per_s, profiles, sample))
+
+
+def _simulate_utilizations(
+    fleet: Plan, capacity_per_s: float, profiles: Profiles, sample: PredictionTable
+) -> FloatArray:
     late = np.zeros(len(_UTILIZATIONS))
     for index in reversed(range(len(_UTILIZATIONS))):
         rate_per_s = _UTILIZATIONS[index] * capacity_per_s
