@@ -224,7 +224,7 @@ def check_simulation(project: JourneyProject) -> None:
 
 def offline_answers(project: JourneyProject) -> pd.DataFrame:
     """Return the answer and tier of the plan's cascade for the held-out rows, indexed by their position."""
-    table = project.opened.predictions()
+    table = project.opened.stages.predictions.held_out_table()
     routing = coe.route(project.plan.cascade.unmonitored, table)
 
     columns = {"answer": np.array(table.classes)[routing.answer], "tier": routing.tier + 1}
