@@ -8,11 +8,12 @@ from __future__ import annotations
 
 from bisect import bisect_left
 from collections.abc import Mapping
+from functools import cache
 from itertools import takewhile
 
 from coe.cascade.candidates import MAIN_SHARE, by_cost, ordered_candidates, pareto_front
 from coe.cascade.certify import CERTIFICATION_SPLIT, initial_levels
-from coe.cascade.counts import PairedCounts, p_value, reference_answers
+from coe.cascade.counts import PairedCounts, class_losses, p_value, reference_answers
 from coe.cascade.evaluate import route
 from coe.cascade.layouts import best_threshold_path
 from coe.cascade.leakage import item_hashes
@@ -108,18 +109,24 @@ def _weighted_losses(point: FrontPoint) -> float:
 def cascades_with_more_rows(front: Front, predictions: PredictionTable, times: float) -> tuple[Cascade, ...]:
     """Estimate how far `times` as many certification rows would follow a front's path.
 
-    The estimate assumes rows like the current ones, and a first attempt. It ignores limits on recall.
+    The estimate assumes rows like the current ones, the current limits on recall, and a first attempt.
 
     Returns:
         The last step that would pass, after that of its twin in the other precision if it has one.
     """
     held_out = predictions.split(CERTIFICATION_SPLIT)
     level = initial_levels(front, FIRST_LOOK * front.delta)[len(front.candidates)]
-    budget = max_disagreements(round(times * len(held_out)), front.epsilon, level) / times
     reference = reference_answers(held_out, front.reference)
 
+    @cache
+    def allowed_losses(rows: int, epsilon: float) -> float:
+        return max_disagreements(round(times * rows), epsilon, level) / times
+
     def passes(cascade: Cascade) -> bool:
-        return bool((route(cascade, held_out).answer != reference).sum() <= budget)
+        answers = route(cascade, held_out).answer
+        classes = class_losses(answers, held_out, front.reference, front.max_class_loss or {})
+        keeps_recall = all(each.losses <= allowed_losses(each.items, each.epsilon) for each in classes)
+        return keeps_recall and int((answers != reference).sum()) <= allowed_losses(len(held_out), front.epsilon)
 
     passed = list(takewhile(passes, (point.cascade for point in front.path)))
     return tuple({cascade.members: cascade for cascade in passed[-2:]}.values())

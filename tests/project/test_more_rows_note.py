@@ -32,10 +32,11 @@ def test_the_escalated_share_leaves_the_allowed_errors_among_the_confident_rows(
     assert escalated_share(probs, answers, epsilon=0.1) == pytest.approx(0.3, abs=0.001)
 
 
-def test_the_estimate_for_more_rows_matches_the_certificate_of_a_table_that_has_them():
+@pytest.mark.parametrize("limits", [None, {"class-0": 0.04}])
+def test_the_estimate_for_more_rows_matches_the_certificate_of_a_table_that_has_them(limits):
     table = factories.table(n=2000, members=("small", "large"))
     table = replace(table, labels=table.answers[:, 1].astype(np.int64))
-    front = threshold_front(table, constant({"small": 1, "large": 10}), "large", epsilon=0.03, delta=0.05)
+    front = threshold_front(table, constant({"small": 1, "large": 10}), "large", 0.03, 0.05, limits)
 
     # The same rows four times over, with distinct ids.
     copies = [replace(table, items=np.char.add(table.items, f"-{copy}")) for copy in range(4)]

@@ -80,7 +80,7 @@ def price_forecasts(forecasts: Sequence[Forecast], plan: Plan, request: PlanRequ
     if not longer:
         return
 
-    # Forecasts ignore the limits on recall, and plans use a longer search. Neither difference may count as a saving.
+    # A forecast has the level of a first attempt, and a shorter search than a plan. Neither may count as a saving.
     current_usd = min(monthly(plan).usd, _monthly_usd(now, request))
     savings_usd: dict[int, float] = {}
     for forecast in longer:
