@@ -1,4 +1,4 @@
-# Written by coe from plan 56a605b62825 (digits): settings for coe report in this folder
+# Written by coe from plan a17a6ee22fc0 (digits): settings for coe report in this folder
 name: digits
 models:
   logistic: deployed
