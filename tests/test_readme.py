@@ -9,7 +9,15 @@ from pathlib import Path
 import pytest
 
 from docs.examples import is_current
-from docs.front_page import PICTURE, ZERO_SHOT, ZERO_SHOT_README, shown_outputs
+from docs.front_page import (
+    PICTURE,
+    QUICKSTART,
+    ZERO_SHOT,
+    ZERO_SHOT_README,
+    first_example,
+    quickstart_session,
+    shown_outputs,
+)
 
 ROOT = Path(__file__).parents[1]
 README = (ROOT / "README.md").read_text(encoding="utf-8")
@@ -61,6 +69,25 @@ def test_the_results_include_a_measurement_and_a_workload_without_a_saving() -> 
 
     assert max(shares) >= 100
     assert any("| Measured" in row for row in result_rows())
+
+
+def test_the_first_example_has_the_commands_and_the_output_of_the_quickstart() -> None:
+    commands, output = first_example()
+    in_quickstart = list(shown_outputs(QUICKSTART))
+    in_quickstart = in_quickstart[: in_quickstart.index("coe report --bench") + 1]
+    in_quickstart.remove("coe check")
+
+    assert commands == ["pip install .", *in_quickstart]
+    assert is_current(output, quickstart_session()), "run: pytest tests/serving/test_readme.py --golden-renew"
+
+
+@pytest.mark.parametrize(("plan_page", "bill_page"), [("quickstart", "quickstart")])
+def test_the_shown_bill_confirms_the_shown_plan(plan_page: str, bill_page: str) -> None:
+    def saving(page: str, command: str) -> str:
+        output = " ".join(shown_outputs(ROOT / "docs" / f"{page}.md")[command].split())
+        return re.match(r"(?:About )?(\$\S+ a month saved \(\d+%\): \$\S+ instead of \$\S+)", output)[1]
+
+    assert saving(bill_page, "coe report --bench") == saving(plan_page, "coe check")
 
 
 def test_the_example_is_the_zero_shot_project() -> None:
