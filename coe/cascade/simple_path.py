@@ -33,7 +33,11 @@ def with_simple_path(front: Front, predictions: PredictionTable, costs: CallCost
     """
     if front.epsilon < 0 or not front.candidates or all(len(point.cascade.members) <= 2 for point in front.path):
         return front
+    return with_best_single_tier(front, predictions, costs, space)
 
+
+def with_best_single_tier(front: Front, predictions: PredictionTable, costs: CallCosts, space: Space) -> Front:
+    """Like `with_simple_path`, for any front with a path. The table may have only some of the searched models."""
     sample = predictions.split(front.split)
     costs = costs.rows(predictions.splits == front.split)
     prepared = PreparedSample.of(sample, costs, front.reference, space, {}, front.max_class_loss, front.delta)

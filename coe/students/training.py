@@ -122,6 +122,12 @@ def text_encoder_recipe(member: Member) -> SentenceEncoder | None:
     return None
 
 
+def has_large_encoder(member: Member) -> bool:
+    """Return whether a model is a student of a large text encoder, or a variant of one."""
+    recipe = text_encoder_recipe(member)
+    return recipe is not None and recipe.is_large
+
+
 def stored_generations(students_folder: Path, fingerprints: Mapping[Recipe, str]) -> dict[Recipe, int]:
     """Return the generation in which each recipe's student was trained, if it is stored with this fingerprint."""
     records = {recipe: _read_record(students_folder / recipe.name, fingerprints[recipe]) for recipe in fingerprints}

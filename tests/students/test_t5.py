@@ -110,6 +110,18 @@ def test_a_model_without_probabilities_no_longer_gets_the_linear_minilm(project,
     assert "kernel" in [recipe.name for recipe in recipes]
 
 
+def test_a_low_load_gets_a_certified_student_for_cpus_although_the_path_has_t5(project):  # noqa: F811
+    timings = {
+        "large": {"core": {1: "1 s"}},
+        "student-t5": {"core": {1: "1 ms"}},
+        "student-ngrams": {"core": {1: "0.5 s"}},
+    }
+    opened = project("biased", students=["ngrams", "t5"], machines=CPUS, timings=timings)
+
+    assert {name for point in opened.front().path for name in point.cascade.members} <= {"student-t5", "large"}
+    assert ("student-ngrams", "large") in {cascade.members for cascade in opened.cascades()}
+
+
 def test_training_shows_its_progress_and_resumes_after_an_interrupt(project, monkeypatch):  # noqa: F811
     monkeypatch.setattr(embedding_store, "STEP_TEXTS", 100)
     steps = []

@@ -24,7 +24,7 @@ from coe.cascade.reduced import ReducedCascades
 from coe.cascade.retesting import attempt_of, fronts_to_certify, repriced_points, tested_points, united_results
 from coe.cascade.rules import rule
 from coe.cascade.search import SPLIT, budget_choices, search
-from coe.cascade.simple_path import with_simple_path
+from coe.cascade.simple_path import with_best_single_tier, with_simple_path
 from coe.cascade.space import AGREEMENT_RULES, Space, last_tier_rule
 from coe.cascade.thresholds import threshold_front
 from coe.cascade.union import united_front
@@ -50,6 +50,7 @@ from coe.project.classifiers.stages.timings import Timings
 from coe.project.entries import TierEntry
 from coe.project.folder import ProjectFolder, location, showing
 from coe.storage import files
+from coe.students.training import has_large_encoder
 from coe.types import Cascade, Front, Looks, Workload
 from coe.types.tables import PredictionTable
 from coe.utils.progress import UnevenStep
@@ -249,8 +250,19 @@ class Cascades:
 
         # With students, the smaller share of the level is for those that may replace a GPU.
         if self._project.file.trains_students:
-            return front
+            return self._with_small_student(front, table, in_small_batches)
         return with_simple_path(front, table, in_small_batches, Space(rules=self._searched_rules(table)))
+
+    def _with_small_student(self, front: Front, table: PredictionTable, costs: CallCosts) -> Front:
+        """Add a student for CPUs if the path has a large encoder, which a low load would not pay a node for."""
+        pool = self._students.pool
+        large = {member.name for member in pool.members if has_large_encoder(member)}
+        if front.epsilon < 0 or not any(large.intersection(point.cascade.members) for point in front.path):
+            return front
+
+        small = [m.name for m in pool.members if m.name not in large and not m.traits.uses_gpu]
+        models = list(dict.fromkeys([*small, front.reference]))
+        return with_best_single_tier(front, table.only(models), costs, Space(rules=self._searched_rules(table)))
 
     def _search_at(self, table: PredictionTable, costs: CallCosts, workload: Workload) -> Front:
         project = self._project
