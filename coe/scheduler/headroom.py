@@ -18,20 +18,15 @@ from typing import NamedTuple
 
 import numpy as np
 
-from coe.cascade.evaluate import route
 from coe.report.money import SAME
 from coe.scheduler.floors import can_choose_floor, with_floor_for_load
 from coe.scheduler.request import PlanRequest
-from coe.simulator import verify
-from coe.simulator.arrivals import poisson, stream
-from coe.simulator.compiled_run import run_compiled
+from coe.simulator.late_queries import UTILIZATIONS, late_by_utilization
 from coe.simulator.month import Replay, fleet_capacity_per_s, replay_load, resize, resize_for_peak, running_replicas
-from coe.simulator.network import as_called, external_capacity_per_s, network_of
+from coe.simulator.network import external_capacity_per_s
 from coe.types import FloatArray, Plan, Profiles, Scaling
-from coe.types.fingerprints import fingerprint_of
 from coe.types.loads import Headroom, LoadCurve
 from coe.types.tables import PredictionTable
-from coe.utils.memo import Memo
 
 TARGETS = tuple(percent / 100 for percent in range(90, 25, -5))
 """The target utilizations to try, highest first."""
@@ -49,14 +44,9 @@ COARSE_BIN_S = 900.0
 MAX_COARSE_TARGET = 0.75
 """The highest target if the bins are longer than `COARSE_BIN_S`, since they hide bursts."""
 
-_UTILIZATIONS = (0.1, 0.3, 0.45, 0.6, 0.7, 0.8, 0.85, 0.9, 0.95, 0.99)
-_MAX_QUERIES = 300_000
 _CLOSE_SIZES = 5
 _NEGLIGIBLE = 0.01
 """A fleet hardly queues if, at the highest target, it has less than this share of the allowed late queries."""
-
-_simulated_fleets: Memo[FloatArray] = Memo(max_results=256)
-"""A layout is simulated when its target is chosen, and again when it is evaluated. Its small fleets are the same."""
 
 
 @dataclass(frozen=True)
@@ -65,7 +55,7 @@ class LateShares:
 
     Attributes:
         capacity_per_s: The capacity of each simulated fleet, in increasing order.
-        late: The shares, with a row for each fleet and a column for each of `_UTILIZATIONS`.
+        late: The shares, with a row for each fleet and a column for each of `UTILIZATIONS`.
         max_per_s: The capacity of the links and the hosted models, which limits that of every fleet.
     """
 
@@ -82,7 +72,7 @@ class LateShares:
         late = np.zeros(len(utilization))
         for is_this_fleet, row in zip(np.eye(len(self.late)), self.late, strict=True):
             weight = np.interp(log_capacity, np.log(self.capacity_per_s), is_this_fleet)
-            late += weight * np.interp(utilization, _UTILIZATIONS, row)
+            late += weight * np.interp(utilization, UTILIZATIONS, row)
 
         excess_per_s = replay.excess_per_s
         return excess_per_s + late * (replay.rate_per_s - excess_per_s)
@@ -238,12 +228,12 @@ def simulate_late_shares(
     capacities = []
     late: list[FloatArray] = []
     for number, (capacity_per_s, fleet) in enumerate(fleets, start=1):
-        hardly_queues = bool(late) and late[-1][_UTILIZATIONS.index(TARGETS[0])] < negligible
+        hardly_queues = bool(late) and late[-1][UTILIZATIONS.index(TARGETS[0])] < negligible
         if hardly_queues and number < len(fleets):
             continue
 
         capacities.append(capacity_per_s)
-        late.append(_late_by_utilization(fleet, min(capacity_per_s, max_per_s), profiles, sample))
+        late.append(late_by_utilization(fleet, min(capacity_per_s, max_per_s), profiles, sample))
     return LateShares(np.array(capacities), np.array(late), max_per_s)
 
 
@@ -269,31 +259,6 @@ def _fleets(plan: Plan, load: LoadCurve, scaling: Scaling) -> Iterator[tuple[flo
         if rate_per_s >= load.peak_per_s:
             return
         rate_per_s = min(load.peak_per_s, rate_per_s * (1.25 if sizes < _CLOSE_SIZES else 2.0))
-
-
-def _late_by_utilization(fleet: Plan, capacity_per_s: float, profiles: Profiles, sample: PredictionTable) -> FloatArray:
-    """Return a fleet's share of late queries at each of `_UTILIZATIONS`."""
-    routing = as_called(fleet, route(fleet.cascade, sample))
-    queries = (routing, sample.prevalence, sample.weights)
-    key = fingerprint_of((network_of(fleet, profiles, sample), queries, capacity_per_s, fleet.workload.latency_s))
-    return _simulated_fleets.get(key, lambda: _simulate_utilizations(fleet, capacity_per_s, profiles, sample))
-
-
-def _simulate_utilizations(
-    fleet: Plan, capacity_per_s: float, profiles: Profiles, sample: PredictionTable
-) -> FloatArray:
-    late = np.zeros(len(_UTILIZATIONS))
-    for index in reversed(range(len(_UTILIZATIONS))):
-        rate_per_s = _UTILIZATIONS[index] * capacity_per_s
-        queries = min(max(verify.QUERIES, verify.MIN_S * rate_per_s), _MAX_QUERIES)
-        duration_s = queries / rate_per_s
-
-        arrival_s = poisson(stream(index, "arrivals"), rate_per_s, duration_s)
-        run = run_compiled(fleet, profiles, sample, arrival_s, seed=index, warm_up_s=duration_s / 10)
-        late[index] = 1 - run.figures.goodput
-        if late[index] == 0:
-            break  # Queues are shorter still at the lower utilizations.
-    return late
 
 
 def _halves(replay: Replay, late_shares: LateShares) -> tuple[_Half, _Half]:
