@@ -27,7 +27,7 @@ def test_both_routers_answer_and_are_billed(tmp_path):
         "name": "shop",
         "timings": {"large": {"T4": {1: "40 ms"}, "core": {1: "1 s"}}},
         "machines": ["aws/g4dn.xlarge"],
-        "promise": {"accuracy": "within 2% of large", "p99": "86 ms", "load": "28/s"},
+        "promise": {"accuracy": "within 2% of large", "p99": "84 ms", "load": "28/s"},
         "service": {"router_time": "12 ms", "port": port, "access": {"tokens": "tokens.yaml"}},
     }
     before = coe.open(write_project(tmp_path, {"large": 0.05}, **keys)).plan()
