@@ -1,9 +1,12 @@
 """Compare the throughput of a cascade on Ray Serve with that of another checkout of coe.
 
-    python -m benchmarks.service.release_throughput --against CHECKOUT [--turns 60] [--json OUT]
+    python -m benchmarks.service.release_throughput --against CHECKOUT [--starts 6] [--turns 20] [--json OUT]
 
 Each checkout serves the lookup models of `benchmarks.service.serving` on its own local cluster. Clients send single
 queries over HTTP in a closed loop, and alternate between the two services, so that both meet the same noise.
+
+Two starts of the same code can differ by some percent. So both services are started several times, each first in turn,
+and the interval is that of the starts.
 """
 
 from __future__ import annotations
@@ -12,9 +15,9 @@ import argparse
 import os
 import subprocess
 import sys
-from collections.abc import Iterator
+from collections.abc import Iterator, Sequence
 from contextlib import contextmanager
-from itertools import cycle
+from itertools import cycle, islice
 from pathlib import Path
 
 import numpy as np
@@ -69,16 +72,25 @@ def measure_rate(url: str, duration_s: float = TURN_S) -> float:
     return load.per_s
 
 
+def measure_start(checkouts: Sequence[Path], turns: int) -> list[float]:
+    """Start two services in this order, and return the mean rate of each."""
+    with served(checkouts[0]) as first_url, served(checkouts[1]) as second_url:
+        rates = [(measure_rate(first_url), measure_rate(second_url)) for _ in range(turns)]
+    return list(np.mean(rates, axis=0))
+
+
 def main() -> None:
     """Print both rates, and the geometric mean of their ratios."""
     parser = argparse.ArgumentParser(description=__doc__, formatter_class=argparse.RawDescriptionHelpFormatter)
     parser.add_argument("--against", type=Path, metavar="CHECKOUT", required=True)
-    parser.add_argument("--turns", type=int, default=60)
+    parser.add_argument("--starts", type=int, default=6)
+    parser.add_argument("--turns", type=int, default=20, help="in each start")
     parser.add_argument("--json", metavar="OUT")
     args = parser.parse_args()
 
-    with served(Path(__file__).parents[2]) as own_url, served(args.against.resolve()) as other_url:
-        own, other = np.transpose([(measure_rate(own_url), measure_rate(other_url)) for _ in range(args.turns)])
+    checkouts = [Path(__file__).parents[2], args.against.resolve()]
+    directions = islice(cycle((1, -1)), args.starts)
+    own, other = np.transpose([measure_start(checkouts[::step], args.turns)[::step] for step in directions])
 
     low, high = np.exp(stats.ttest_rel(np.log(own), np.log(other)).confidence_interval())
     row = {
@@ -86,6 +98,7 @@ def main() -> None:
         "the other checkout": other.mean(),
         "ratio": stats.gmean(own / other),
         "95% interval": f"{low:.3f} to {high:.3f}",
+        "starts": " ".join(f"{ratio:.3f}" for ratio in own / other),
     }
     publish("Throughput beside another checkout", [row], args.json)
 
