@@ -32,6 +32,7 @@ DEFAULT_DATA = Path(".cache/data")
 _PLACEMENT = ("vision_imagenet", "prices_cloud", "throughput_mlperf")
 FOLDERS: Mapping[str, tuple[str, ...]] = {
     "autoscaling": ("trace_days", *_PLACEMENT),
+    "design_parts": ("text_logs", "text_teachers", "vision_imagenet"),
     "edge_cloud": ("vision_cifar10", "text_teachers", *_PLACEMENT),
     "engines": ("text_teachers",),
     "gains": (
@@ -45,7 +46,7 @@ FOLDERS: Mapping[str, tuple[str, ...]] = {
     "gpu_estimates": ("throughput_timm",),
     "heterogeneous": _PLACEMENT,
     "large_models": ("text_teachers", "text_headlines", "text_goemotions"),
-    "log_size": ("text_teachers", "text_banking77", "text_goemotions"),
+    "log_size": ("text_banking77",),
     "logged_answers": ("text_teachers",),
     "logs_before_vllm": ("text_logs", "text_teachers"),
     "language_model": ("text_teachers",),
@@ -66,6 +67,7 @@ FOLDERS: Mapping[str, tuple[str, ...]] = {
 """The folders that a benchmark reads when it gets `$DATA` itself. A command that names `$DATA/FOLDER` needs only that folder."""
 PACKAGES: Mapping[str, tuple[str, ...]] = {
     "all_labels": ("sentence_transformers",),
+    "design_parts": ("onnxruntime", "transformers"),
     "edge_cloud": ("sentence_transformers",),
     "engines": ("transformers",),
     "large_models": ("transformers",),

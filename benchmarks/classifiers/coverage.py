@@ -1,6 +1,7 @@
 """Measure how often certificates are wrong, by resampling a population with known error rates.
 
-    python -m benchmarks.classifiers.coverage [--resamples 1000] [--data FOLDER | --groups | --edits] [--json OUT]
+    python -m benchmarks.classifiers.coverage [--resamples 1000] [--data FOLDER | --groups | --edits | --folds]
+         [--json OUT]
 
 The population is simulated models with correlated errors, or with --data the recorded predictions of real models (a
 folder as for `benchmarks.classifiers.cascades`). The sequence of thresholds is fixed on other items. Each resample is certified
@@ -15,6 +16,9 @@ With --groups, the rows come in groups of equal and unequal sizes: see `benchmar
 
 `excess, edited costs` counts whole histories of edits, and --edits runs only those: see
 `benchmarks.classifiers.coverage_edits`.
+
+`disagreement, cross-validated` trains a student on each resample, and --folds runs only that: see
+`benchmarks.classifiers.coverage_folds`.
 """
 
 from __future__ import annotations
@@ -23,10 +27,12 @@ import argparse
 from collections.abc import Sequence
 from functools import cache
 from pathlib import Path
+from typing import get_args
 
 import numpy as np
 
 from benchmarks.classifiers.coverage_edits import wrong_histories
+from benchmarks.classifiers.coverage_folds import ROWS, Kind, wrong_certificates
 from benchmarks.classifiers.coverage_groups import covered_with_groups
 from benchmarks.classifiers.coverage_reduced import covered_without_voters
 from benchmarks.figures import publish
@@ -215,6 +221,17 @@ def covered_with_edits(histories: int) -> list[dict[str, object]]:
     ]
 
 
+def covered_with_folds(resamples: int) -> list[dict[str, object]]:
+    """Return the share of wrong certificates after a search on out-of-fold outputs, for each kind of rows."""
+    rng = np.random.default_rng(16)
+    return [
+        _row(
+            f"disagreement, cross-validated, {kind}", ROWS, resamples, *wrong_certificates(kind, resamples, DELTA, rng)
+        )
+        for kind in get_args(Kind)
+    ]
+
+
 def main() -> None:
     """Measure and publish."""
     parser = argparse.ArgumentParser(description=__doc__, formatter_class=argparse.RawDescriptionHelpFormatter)
@@ -223,10 +240,14 @@ def main() -> None:
     rows.add_argument("--data", type=Path, help="recorded predictions instead of simulated ones")
     rows.add_argument("--groups", action="store_true", help="simulated rows that come in groups")
     rows.add_argument("--edits", action="store_true", help="only the histories of edited costs")
+    rows.add_argument("--folds", action="store_true", help="only the cross-validated students")
     parser.add_argument("--json", metavar="OUT")
     args = parser.parse_args()
     if args.edits:
         publish("coverage with edits", covered_with_edits(args.resamples), args.json)
+        return
+    if args.folds:
+        publish("coverage with folds", covered_with_folds(args.resamples), args.json)
         return
     gates, world, reference = recorded(args.data) if args.data else simulated()
     rng = np.random.default_rng(13)
@@ -246,6 +267,7 @@ def main() -> None:
             published.append(covered_by_both(items, args.resamples, rng))
         published += covered_without_voters(DELTA, max(1, args.resamples // 5), np.random.default_rng(14))
         published += covered_with_edits(args.resamples)
+        published += covered_with_folds(args.resamples)
     publish("coverage", published, args.json)
 
 

@@ -1,73 +1,97 @@
-"""Measure how the time of a first `coe check` grows with the rows of a log.
+"""Measure how the time and the memory of a first `coe check` grow with the rows of a log.
 
-    python -m benchmarks.classifiers.log_size --data FOLDER [--rows N ...] [--tree FOLDER] [--json OUT]
+    python -m benchmarks.classifiers.log_size --data FOLDER [--rows N ...] [--students NAME ...] [--json OUT]
 
-The project is that of `logged_answers`, so it trains all seven default students. No real log of short texts has 20,000
-rows, so this one is a mix of Banking77's questions and GoEmotions' comments, with answers from their labels.
+The project is that of `logs_before_vllm`. No real log is long enough, so each text joins two of Banking77's questions,
+and its answer says how many of them concern a card.
+
+Hashed words stand in for the encoders, whose time is the same for every row. Their embeddings are stored as usual.
 """
 
+from __future__ import annotations
+
 import argparse
-import os
 import resource
-import subprocess
 import sys
 import tempfile
-import time
+from collections.abc import Callable, Sequence
+from concurrent.futures import ProcessPoolExecutor
+from functools import cache
+from multiprocessing import get_context
 from pathlib import Path
+from unittest.mock import patch
 
+import numpy as np
 import pandas as pd
+from sklearn.feature_extraction.text import HashingVectorizer
 
 import coe
-from benchmarks.classifiers.logged_answers import write_project
+from benchmarks.classifiers.logs_before_vllm import write_project
 from benchmarks.figures import publish
+from coe.members.embedding_store import EmbeddingStore, EncoderId, Vectors
+from coe.project.defaults import NEWEST
 
-MAX_ROWS = 20_000
-
-
-def read_log(data: Path) -> pd.DataFrame:
-    """Return `MAX_ROWS` distinct texts with answers, in random order."""
-    questions = pd.concat(pd.read_csv(data / f"text_banking77/{part}.csv.gz") for part in ("train", "test"))
-    questions["answer"] = questions["category"].str.contains("card").map({True: "Yes", False: "No"})
-    comments = pd.read_csv(data / "text_goemotions/train.csv.gz").assign(answer="No")
-
-    rows = pd.concat([questions, comments])[["text", "answer"]].drop_duplicates("text")
-    return rows.head(MAX_ROWS).sample(frac=1, random_state=0)
+_embed = EmbeddingStore.embed
+_widths: dict[EncoderId, int] = {}
 
 
-def time_check(folder: Path, tree: Path) -> dict[str, float]:
-    """Run `coe check` from a source tree, and return its time."""
-    environment = os.environ | {"PYTHONPATH": str(tree.resolve())}
-    started_s = time.monotonic()
-    started_cpu_s = _children_cpu_s()
-    subprocess.run([sys.executable, "-m", "coe", "check", "--yes"], cwd=folder, env=environment, check=True)
-    return {"seconds": round(time.monotonic() - started_s), "CPU seconds": round(_children_cpu_s() - started_cpu_s)}
+def draw_log(data: Path, rows: int) -> pd.DataFrame:
+    """Return texts with answers."""
+    questions = pd.read_csv(data / "text_banking77/train.csv.gz")
+    first, second = (questions.sample(rows, replace=True, random_state=seed).reset_index() for seed in (0, 1))
+
+    cards = first["category"].str.contains("card").astype(int) + second["category"].str.contains("card")
+    return pd.DataFrame(
+        {"text": first["text"] + " " + second["text"], "answer": np.array(["none", "one", "two"])[cards]}
+    )
 
 
-def _children_cpu_s() -> float:
-    usage = resource.getrusage(resource.RUSAGE_CHILDREN)
-    return usage.ru_utime + usage.ru_stime
+@cache
+def _vectorizer(width: int) -> HashingVectorizer:
+    return HashingVectorizer(n_features=width, dtype=np.float32)
+
+
+def embed_words(
+    store: EmbeddingStore, encoder: EncoderId, texts: Sequence[str], compute: Callable[[list[int]], Vectors]
+) -> Vectors:
+    """Like `EmbeddingStore.embed`, with hashed words of the encoder's width."""
+    if encoder not in _widths:
+        _widths[encoder] = compute([0]).shape[1]
+
+    vectorizer = _vectorizer(_widths[encoder])
+    return _embed(store, encoder, texts, lambda rows: vectorizer.transform([texts[row] for row in rows]).toarray())
+
+
+def measure(data: Path, rows: int, students: Sequence[str]) -> dict[str, float]:
+    """Check a new project, and return the CPU time and the peak memory of this process."""
+    with tempfile.TemporaryDirectory() as name, patch.object(EmbeddingStore, "embed", embed_words):
+        folder = Path(name)
+        write_project(folder, draw_log(data, rows), NEWEST)
+        with (folder / "coe.yaml").open("a") as file:
+            file.write(f"students: {list(students) or 'true'}\n")
+
+        check = coe.open(folder).estimate(is_brief=True)
+
+    usage = resource.getrusage(resource.RUSAGE_SELF)
+    return {
+        "rows": rows,
+        **check.found.splits,
+        "CPU seconds": round(usage.ru_utime + usage.ru_stime),
+        "peak GiB": usage.ru_maxrss * (1 if sys.platform == "darwin" else 1024) / 2**30,
+    }
 
 
 def main() -> None:
     """Measure and publish."""
     parser = argparse.ArgumentParser(description=__doc__, formatter_class=argparse.RawDescriptionHelpFormatter)
     parser.add_argument("--data", type=Path, required=True)
-    parser.add_argument("--rows", type=int, nargs="+", default=[2000, MAX_ROWS])
-    parser.add_argument("--tree", type=Path, default=Path(coe.__file__).parents[1], help="another release's source")
+    parser.add_argument("--rows", type=int, nargs="+", default=[10_000, 100_000])
+    parser.add_argument("--students", nargs="+", default=[], metavar="NAME", help="by default, those of the project")
     parser.add_argument("--json", metavar="OUT")
     args = parser.parse_args()
 
-    log = read_log(args.data)
-    figures = []
-    for rows in args.rows:
-        with tempfile.TemporaryDirectory() as name:
-            folder = Path(name)
-            write_project(args.data, folder)
-            log.head(rows).to_csv(folder / "log.csv", index=False)
-            figures.append({"rows": min(rows, len(log)), **time_check(folder, args.tree)})
-
-    for row in figures:
-        row["CPU time, relative"] = round(row["CPU seconds"] / figures[0]["CPU seconds"], 2)
+    with ProcessPoolExecutor(1, get_context("spawn"), max_tasks_per_child=1) as pool:
+        figures = [pool.submit(measure, args.data, rows, args.students).result() for rows in args.rows]
     publish("time of a check", figures, args.json)
 
 
