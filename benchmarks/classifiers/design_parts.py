@@ -64,8 +64,10 @@ def monthly_usd(request: PlanRequest) -> float:
 def on_one_gpu_type(request: PlanRequest) -> float:
     """Return the lowest rent with CPU nodes and any one type of GPU."""
     offers = request.prices.offers
+    gpus = {offer.accelerator for offer in offers if offer.accelerators_per_node}
+
     rents_usd = []
-    for gpu in {offer.accelerator for offer in offers if offer.accelerators_per_node}:
+    for gpu in (gpu for gpu in gpus if request.profiles.find(request.workload.reference, gpu)):
         allowed = tuple(offer for offer in offers if offer.accelerator == gpu or not offer.accelerators_per_node)
         rents_usd.append(monthly_usd(replace(request, prices=request.prices.model_copy(update={"offers": allowed}))))
     return min(rents_usd)

@@ -90,7 +90,8 @@ class RowDivision:
     @property
     def is_predicted(self) -> BoolArray:
         """The mask of the rows for search and certification."""
-        return np.logical_or(~self.is_training, self.folds != NO_FOLD)
+        is_searched: BoolArray = self.folds != NO_FOLD
+        return ~self.is_training | is_searched
 
     def grown(self, training_rows: int, certification_rows: int, factor: int) -> tuple[float, float]:
         """Return the numbers of training and certification rows in a file that is `factor` times as long."""
