@@ -134,7 +134,7 @@ def main() -> None:
             measure(f"ImageNet with {L4_QUOTA} L4s", limited),
         ]
 
-        for name in ("emotions, GPT-3.5", "Banking77, GPT-4"):
+        for name in ("emotions, GPT-3.5", "Banking77, GPT-4", "Banking77, GPT-3.5"):
             rows.append(measure(name, logs_before_vllm.checked_project(name, args.data, args.work.resolve())))
     publish("parts of the design", rows, args.json)
 
