@@ -55,7 +55,8 @@ def test_the_what_if_has_the_price_of_the_written_line(tmp_path, capsys):
     assert records(tmp_path)["looks.yaml"] == stored["looks.yaml"]
     assert (forecast.workload, forecast.placements) == (after.workload, after.placements)
     assert "monitoring: audits" in text
-    assert not any(word in text for word in ("Not priced", "preprocessing", "each_class", "extra_routers"))
+    assert not any(word in text for word in ("preprocessing", "each_class", "extra_routers", "cross_validation"))
+    assert text.count("Not priced") == text.count("Not priced: with `fine_thresholds`") == 1
 
 
 def test_the_what_if_names_a_key_that_needs_a_test_instead_of_running_it(tmp_path, capsys, caplog):

@@ -65,8 +65,8 @@ def test_an_upgrade_tests_again_only_if_the_predictions_really_change(tmp_path, 
     pretend_an_older_release(tmp_path)
     run_models = predictions.run_models
 
-    def run_differently(*arguments):
-        table = run_models(*arguments)
+    def run_differently(*arguments, **options):
+        table = run_models(*arguments, **options)
         return replace(table, probs=(1 - change) * table.probs + change / 2)
 
     monkeypatch.setattr(predictions, "run_models", run_differently)
