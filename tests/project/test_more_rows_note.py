@@ -10,6 +10,8 @@ from coe.cascade.evaluate import route
 from coe.cascade.thresholds import cascades_with_more_rows, threshold_front
 from coe.cost.calls import constant
 from coe.cost.machines import offers
+from coe.errors import InvalidInput, Problem
+from coe.project.classifiers.check import more_rows
 from coe.project.classifiers.check.more_rows import Forecast, price_forecasts
 from coe.scheduler.request import SPLIT
 from coe.scheduler.schedule import schedule
@@ -76,3 +78,13 @@ def test_the_tip_names_the_rows_that_remove_a_node_and_its_price():
 @pytest.mark.slow
 def test_rows_that_remove_no_node_are_not_recommended():
     assert tips(rate_per_s=1400, escalations=(0.99, 0.98)) == []
+
+
+@pytest.mark.slow
+def test_a_forecast_that_cannot_be_planned_does_not_fail_the_check(monkeypatch):
+    def reject(_request):
+        raise InvalidInput(Problem("placement", "names no model of the cascade"))
+
+    monkeypatch.setattr(more_rows, "schedule", reject)
+
+    assert tips(rate_per_s=1400, escalations=(0.85, 0.6)) == []

@@ -96,7 +96,7 @@ def test_the_headline_compares_with_the_users_model(reviews):
 
 
 def test_more_rows_are_not_recommended_if_they_would_save_nothing(reviews):
-    assert "More rows" not in str(coe.open(reviews).check())
+    assert "more_rows" not in [note.code for note in coe.open(reviews).check().notes]
 
 
 def test_a_written_cascade_of_one_model_is_not_called_enough(reviews):

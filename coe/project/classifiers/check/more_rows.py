@@ -8,7 +8,7 @@ from dataclasses import dataclass, replace
 from coe.cascade.certify import CERTIFICATION_SPLIT
 from coe.cascade.evaluate import route, routing_stats
 from coe.cascade.thresholds import cascades_with_more_rows
-from coe.errors import Infeasible
+from coe.errors import CoeError
 from coe.members.code import fingerprint
 from coe.members.devices.assignment import using_all_cores
 from coe.project.classifiers.stages.distillation import Distillation
@@ -35,10 +35,10 @@ FACTORS = (2, 4)
 
 @dataclass(frozen=True)
 class Forecast:
-    """What a longer file would certify.
+    """The estimated result of a certification with more rows.
 
     Attributes:
-        rows: Its length.
+        rows: The number of rows.
         cascades: The last steps of the path that would pass, one for CPUs and one for GPUs.
         escalations: The share of today's escalations that would remain with better students.
     """
@@ -102,7 +102,7 @@ def _rounded(rows: int) -> str:
 
 
 def _monthly_usd(forecast: Forecast, request: PlanRequest) -> float:
-    """Return the cost of a forecast's cheapest cascade, or infinity if it has none that meets the SLO."""
+    """Return the cost of a forecast's cheapest cascade, or infinity if none can be planned."""
     if not forecast.cascades:
         return float("inf")
 
@@ -116,7 +116,7 @@ def _monthly_usd(forecast: Forecast, request: PlanRequest) -> float:
     priced = request.at_load(request.workload.rate_per_s).for_cascades(*forecast.cascades).for_price_only()
     try:
         return monthly(schedule(replace(priced, sample=sample, effort=Effort.QUICK))).usd
-    except Infeasible:
+    except CoeError:  # such as a `placement` that does not suit these models; the project's own plan is unaffected
         return float("inf")
 
 
