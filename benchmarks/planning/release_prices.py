@@ -3,7 +3,7 @@
     python -m benchmarks.planning.release_prices --against CHECKOUT [--projects 42] [--first-seed 120000] [--months]
         [--profiles FILE] [--traces FILE] [--results FILE] [--minutes 5] [--json OUT]
 
-Each project gives a plan and a baseline. If one is over 2% dearer here, the other checkout's plan gets runs of a
+Each project gives a plan and a baseline. If one costs over 2% more here, the other checkout's plan gets runs of a
 million queries, since it may have met the SLO by chance. As in the scheduler, a plan that is sized by simulation must
 also meet it with its estimated timings at the slow end of their error.
 """
@@ -54,7 +54,7 @@ def main() -> None:
         rows = list(run_seeds(lambda seed: _measure(seed, args, this, other), args))
 
     pairs = [pair for row in rows for pair in row["pairs"]]
-    for pair in filter(_is_dearer, pairs):
+    for pair in filter(_costs_more, pairs):
         costs = f"${pair['other_usd']:,.0f}, now ${pair['usd']:,.0f}"
         latency = f"{pair['planned']:.1%} of the SLO, and {pair['with_margin']:.1%} with the margin"
         print(f"seed {pair['seed']}, {pair['side']}: {costs}; the other plan takes {latency}")
@@ -86,7 +86,7 @@ def _measure(seed: int, args: argparse.Namespace, this: Worker, other: Worker) -
 
         pair = {"seed": seed, "side": side, "usd": ours.usd, "cpu_s": ours.cpu_s}
         pair |= {"other_usd": theirs.usd, "other_cpu_s": theirs.cpu_s}
-        if _is_dearer(pair):
+        if _costs_more(pair):
             pair |= _long_runs(Plan.model_validate_json(theirs.plan), job.project().request, seed)
         pairs.append(pair)
     return {"seed": seed, "pairs": pairs}
@@ -131,17 +131,17 @@ def _at_slow_end(profile: Profile) -> Profile:
     return profile.model_copy(update={"timings": tuple(timings)})
 
 
-def _is_dearer(pair: Row) -> bool:
+def _costs_more(pair: Row) -> bool:
     return pair["usd"] > (1 + TOLERANCE) * pair["other_usd"]
 
 
 def _summary(pairs: Sequence[Row]) -> Row:
-    dearer = list(filter(_is_dearer, pairs))
+    expensive = list(filter(_costs_more, pairs))
     return {
         "invoices": len(pairs),
         "cheaper": sum(pair["usd"] < (1 - TOLERANCE) * pair["other_usd"] for pair in pairs),
-        "dearer": len(dearer),
-        "of those, the other misses the SLO": sum(pair["with_margin"] > 1 for pair in dearer),
+        "more expensive": len(expensive),
+        "of those, the other misses the SLO": sum(pair["with_margin"] > 1 for pair in expensive),
         "time ratio": sum(pair["cpu_s"] for pair in pairs) / sum(pair["other_cpu_s"] for pair in pairs),
     }
 
