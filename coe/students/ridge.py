@@ -35,9 +35,15 @@ class RidgeFit:
 
 def fit_ridge(kernel: NDArray[Any], targets: FloatArray, penalty: float) -> RidgeFit:
     """Fit a ridge regression, given the inner products of all rows' features."""
-    inverse = np.linalg.inv(kernel + penalty * np.eye(len(kernel)))
-    dual = inverse @ targets
-    return RidgeFit(dual, held_out=targets - dual / np.diag(inverse)[:, None])
+    from scipy.linalg import cholesky, lapack
+
+    factor = cholesky(kernel + penalty * np.eye(len(kernel)), lower=True, overwrite_a=True, check_finite=False)
+
+    # The inverse of the equations is `root.T @ root`. Computing all of it would take four times as long.
+    root, _ = lapack.dtrtri(factor, lower=True, overwrite_c=True)
+    dual = root.T @ (root @ targets)
+    diagonal = np.einsum("ij,ij->j", root, root)
+    return RidgeFit(dual, held_out=targets - dual / diagonal[:, None])
 
 
 class KernelRidge:
