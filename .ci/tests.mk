@@ -1,6 +1,6 @@
 # The tests beyond `make test`, and their environments. CONTRIBUTING.md explains the tiers.
 
-.PHONY: test-fast test-slow test-deferred test-long test-smoke test-all test-journeys test-upgrade test-faults test-life test-gpu test-kubernetes test-focus test-timm test-rays test-newest newest coverage
+.PHONY: test-fast test-slow test-deferred test-long test-smoke test-all test-journeys test-upgrade test-faults test-life test-mutants test-gpu test-kubernetes test-focus test-timm test-rays test-newest newest coverage
 
 # The name of `make test` up to 0.3.0.
 test-fast: test
@@ -75,6 +75,16 @@ TESTS = $(addprefix tests/,$(CORE))
 coverage: setup .venv/coverage
 	PYTHONPATH="$(CURDIR)/.venv/coverage" $(BIN)/pytest -n $(JOBS) -m 'not long and not serving' $(TESTS) \
 	$(addprefix --cov=coe/,$(CORE)) --cov-branch --cov-report=term:skip-covered --cov-report=html:build/coverage
+
+# List the random faults that `make test` does not notice.
+test-mutants: setup .venv/coverage .venv/cosmic-ray
+	PYTHONPATH="$(CURDIR)/.venv/coverage:$(CURDIR)/.venv/cosmic-ray" OMP_NUM_THREADS=1 \
+	$(BIN)/python .ci/mutants $(if $(SEED),--seed $(SEED)) $(if $(MUTANTS),--mutants $(MUTANTS))
+
+# Only its operators are used, which need few of its dependencies.
+.venv/cosmic-ray: .ci/tests.mk .venv/uv
+	@$(INSTALL) --python $(BIN)/python --no-deps --target $@ cosmic-ray==8.9.0 parso==0.8.8 stevedore==5.10.0
+	@touch $@
 
 .venv/coverage: .ci/tests.mk .venv/uv
 	@$(INSTALL) --python $(BIN)/python --no-deps --target $@ coverage==7.18.1 pytest-cov==7.1.0

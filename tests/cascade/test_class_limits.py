@@ -81,7 +81,6 @@ def test_search_covers_every_cascade_that_meets_the_targets() -> None:
     assert min(point.stats.reach[1] for point in kept) <= min(walked) + 1e-9
 
 
-@pytest.mark.slow
 def test_scarce_class_is_reported_without_spending_delta() -> None:
     predictions = table(share=0.006)
     fraud = int((predictions.split("certification").labels == 1).sum())

@@ -6,7 +6,7 @@ import pytest
 
 from coe.cost.capacity import fits
 from coe.cost.machines import offers
-from coe.cost.model import unit_costs, usage_line, usd_per_item
+from coe.cost.model import price_factor, unit_costs, usage_line, usd_per_item
 from coe.errors import InvalidInput
 from coe.types import Prices, Profiles
 from tests.support import factories
@@ -75,3 +75,26 @@ def test_a_usage_line_is_hours_times_price() -> None:
     assert (line.name, line.quantity, line.unit) == ("tier 2: m on t4-node", 0.5, "busy device-h")
     assert line.unit_price_usd == pytest.approx(0.9)
     assert line.usd == pytest.approx(0.45)
+
+
+def test_gpus_and_vcpus_divide_a_nodes_price_by_the_nodes_that_each_would_fill() -> None:
+    """A node has 2 GPUs and 14 vCPUs for models. 6 GPUs fill three nodes and 14 vCPUs one, so they pay 3/4 and 1/4."""
+    node = factories.offer(accelerators_per_node=2, vcpus=16.0)
+
+    assert price_factor(node, 6, 14, on_vcpus=False) == pytest.approx(3 / 4)
+    assert 14 * price_factor(node, 6, 14, on_vcpus=True) == pytest.approx(2 * 1 / 4)
+    assert price_factor(node, 6, 0, on_vcpus=False) is None
+    assert price_factor(node.cpu_side, 0, 14, on_vcpus=True) is None
+
+
+def test_a_batch_that_does_not_fit_is_priced_at_the_largest_that_does() -> None:
+    timings = tuple(each.model_copy(update={"memory_gib": 2.0 + 2 * each.batch_size}) for each in SLOW.timings)
+    profiles = Profiles(profiles=(SLOW.model_copy(update={"timings": timings}),))
+
+    assert unit_costs(["m"], profiles, Prices(offers=(T4,)), 16) == {"m": pytest.approx(0.06 * 0.001 / 4)}
+
+
+def test_a_model_without_a_gpu_profile_is_priced_at_a_typical_vcpu_beside_the_gpu() -> None:
+    profiles = Profiles(profiles=(factories.profile("m", T4.cpu_side.accelerator, 0.01),))
+
+    assert unit_costs(["m"], profiles, Prices(offers=(T4,)), 1) == {"m": pytest.approx(0.03 * 0.045 / 3600)}

@@ -9,7 +9,9 @@ import pytest
 from hypothesis import given
 from hypothesis import strategies as st
 
-from coe.project.history import MAX_RELEASES, History, Release
+from coe.errors import InvalidInput
+from coe.project.cache import ProjectCache
+from coe.project.history import MAX_RELEASES, History, Release, Submission, pin_notice, read_history, write_history
 
 EMPTY = History(is_local=False)
 
@@ -123,3 +125,75 @@ def test_a_pinned_release_outlasts_later_ones():
 def test_a_release_cannot_name_a_file_outside_its_folders(files):
     with pytest.raises(ValueError, match="files"):
         Release(number=1, deployed_s=0, summary="", content="", files=files)
+
+
+def release_of(content, models):
+    return Release(number=0, deployed_s=0, summary="", content=content, models=models, files={})
+
+
+@pytest.mark.parametrize(
+    ("content", "models", "undone"),
+    [("m", "other", "m"), ("other", "m", "m"), ("b", "b", None), ("a", "a", None), ("z", "z", None), ("x", "b", None)],
+)
+def test_a_deployment_brings_back_an_undone_release_by_its_content_or_by_its_models(content, models, undone):
+    history = deployed(EMPTY, "b").with_release(release_of("rescaled", "b"), served="")
+    history = deployed(history, "m")
+    history = history.rolled_back_to(history.releases[0])
+
+    found = history.find_undone(release_of(content, models))
+
+    assert (found and found.content) == undone
+
+
+def test_the_served_plan_is_known_only_while_its_release_is_the_last():
+    history = deployed(EMPTY, "a", "b")
+    first, second = history.releases
+
+    assert history.rolled_back_to(second).served == "b"
+    assert history.rolled_back_to(first).served == ""
+    assert history.with_release(None, served="c").served == ""
+
+    stale = deployed(EMPTY, "a").changed()
+    assert history.merged(stale).served == ""
+    assert stale.merged(history.changed()).served == "b"
+
+
+def test_histories_are_related_by_any_release_even_an_undone_one():
+    history = deployed(EMPTY, "a", "b")
+    only_b = history.model_copy(update={"releases": history.releases[1:]})
+
+    assert history.rolled_back_to(history.releases[0]).shares_release_with(only_b)
+    assert not deployed(EMPTY, "a").shares_release_with(only_b)
+
+
+def test_a_rollback_may_need_the_files_of_kept_replaced_and_submitted_releases():
+    kept, replaced, submitted = (digit * 64 for digit in "123")
+    release = release_of("a", "a").model_copy(update={"files": {"f": kept}, "replaced": ({"f": replaced},)})
+    submission = Submission(release=release_of("b", "b").model_copy(update={"files": {"f": submitted}}), plan="b")
+
+    history = EMPTY.with_release(release, served="a")
+
+    assert history.used_files == {kept, replaced}
+    assert history.changed(submission=submission).used_files == {kept, replaced, submitted}
+
+
+@pytest.mark.parametrize("is_local", [False, True])
+def test_a_pin_names_the_command_that_ends_it(tmp_path, is_local):
+    cache = ProjectCache(tmp_path)
+    history = deployed(History(is_local=is_local), "a", "b")
+    write_history(cache, history)
+    assert pin_notice(cache) == history.pin_notice == ""
+
+    write_history(cache, history.rolled_back_to(history.releases[0]))
+
+    assert pin_notice(cache).endswith("coe up --local --resume" if is_local else "coe up --resume")
+    assert ("local service" in pin_notice(cache)) == is_local
+
+
+@pytest.mark.parametrize("damage", [lambda path: path.write_text("{"), lambda path: path.mkdir()])
+def test_an_unreadable_history_is_not_taken_for_an_empty_one(tmp_path, damage):
+    (tmp_path / ".coe/releases").mkdir(parents=True)
+    damage(tmp_path / ".coe/releases/cluster.json")
+
+    with pytest.raises(InvalidInput, match="cannot be read"):
+        read_history(ProjectCache(tmp_path), is_local=False)

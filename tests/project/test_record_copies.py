@@ -1,0 +1,412 @@
+"""The copies of a service's record on the head node, in the store and in `.coe`, without any model or deployment."""
+
+import contextlib
+import hashlib
+import json
+import shutil
+import threading
+from types import SimpleNamespace
+
+import pytest
+import yaml
+
+from coe.deploy import connection, head_folder, served_plans
+from coe.project import identity as identity_module
+from coe.project.classifiers import service_record
+from coe.project.classifiers.service_record import is_record_open, locked_record, shared_record
+from coe.project.folder import ProjectFolder
+from coe.project.history import SAMPLES, History, Release, pin_notice, read_history, write_history
+from coe.project.identity import Identity
+from coe.project.on_cluster import SERVED
+from coe.project.release_files import store_text, stored_path
+from coe.project.running import STATE, RunningService
+from coe.project.services import Service, add_to_index, naming_application, read_index
+from coe.storage import files
+from tests.project.stand_in_cluster import use_head_folder
+
+SHOP = Service(id="1", project="shop", application="shop", cluster="a:6379", created_s=1, deployed_s=2)
+STAGING = SHOP.model_copy(
+    update={"id": "2", "application": "staging", "is_additional": True, "subfolder": "services/staging"}
+)
+
+
+class Clone:
+    """A project's folder, whose commands only change the history."""
+
+    def __init__(self, folder, warnings, **service):
+        settings = {"name": "shop", "models": {"large": "large:predict"}, "machines": ["here"], "service": service}
+        folder.mkdir()
+        (folder / "coe.yaml").write_text(yaml.safe_dump(settings))
+
+        self.project = ProjectFolder(folder)
+        self.warnings = warnings
+
+    def command(self, service=SHOP, **options):
+        """Enter a command, which reaches the service's cluster unless that is None."""
+
+        def resolve():
+            self.project.cache.service = service
+            add_to_index(self.project.cache.folder, service)
+            return Identity(service)
+
+        return locked_record(self.project, "coe up", self.warnings.append, service and resolve, **options)
+
+    @property
+    def history(self):
+        return read_history(self.project.cache, is_local=False)
+
+    def pull(self, service=SHOP):
+        with self.command(service):
+            return [release.content for release in self.history.releases]
+
+    def deploy(self, content, service=SHOP, **texts):
+        with self.command(service) as record:
+            stored = {name: store_text(self.project.cache, text) for name, text in texts.items()}
+            release = Release(number=0, deployed_s=ord(content), summary="", content=content, files=stored)
+            record.share_release(release)
+            write_history(self.project.cache, self.history.with_release(release, served=content))
+        return release
+
+    def roll_back(self):
+        with self.command():
+            write_history(self.project.cache, self.history.rolled_back_to(self.history.releases[-2]))
+
+
+@pytest.fixture
+def world(tmp_path, monkeypatch):
+    monkeypatch.setenv("HOME", str(tmp_path))
+    monkeypatch.setenv("RAY_TMPDIR", str(tmp_path))
+    monkeypatch.delenv("RAY_ADDRESS", raising=False)
+    monkeypatch.setattr(service_record, "is_reachable", lambda _: True)
+    monkeypatch.setattr(head_folder, "LOCK_POLL_S", 0.001)
+    use_head_folder(monkeypatch, tmp_path)
+
+    warnings = []
+    store = tmp_path / "store"
+
+    def clone(*, has_store=False, **service):
+        ledger = {"ledger": {"parquet": str(store)}} if has_store else {}
+        return Clone(tmp_path / f"clone-{len(list(tmp_path.glob('clone-*')))}", warnings, **service, **ledger)
+
+    return SimpleNamespace(clone=clone, warnings=warnings, head=tmp_path / "head/shop/record", store=store / "record")
+
+
+def contents(path):
+    return [release["content"] for release in json.loads(path.read_text())["history"]["releases"]]
+
+
+def sha256(text):
+    return hashlib.sha256(text.encode()).hexdigest()
+
+
+# --- Releases and the pin ---------------------------------------------------------------------------------------------
+
+
+def test_clones_continue_each_others_history_and_restore_it_to_a_new_head(world):
+    laptop, in_ci = world.clone(), world.clone()
+    laptop.deploy("a")
+    in_ci.deploy("b")
+
+    assert laptop.pull() == contents(world.head / "record.json") == ["a", "b"]
+
+    shutil.rmtree(world.head)
+    laptop.pull()
+    assert world.clone().pull() == ["a", "b"]
+    assert not world.warnings
+
+
+def test_the_head_is_trusted_even_if_it_shares_no_release_with_the_clone(world):
+    laptop = world.clone()
+    laptop.deploy("a")
+    shutil.rmtree(world.head)
+    world.clone().deploy("b")
+
+    assert laptop.pull() == ["a", "b"]
+
+
+def test_a_pin_binds_its_own_clone_and_those_that_share_pins(world):
+    laptop, other, sharing = world.clone(), world.clone(), world.clone(shared_pin=True)
+    laptop.deploy("a")
+    laptop.deploy("b")
+    other.pull()
+    assert other.history.obeys_pin
+
+    laptop.roll_back()
+
+    assert [clone.pull() for clone in (laptop, other, sharing)] == [["a"]] * 3
+    assert [clone.history.is_pinned_here for clone in (laptop, other, sharing)] == [True, False, True]
+    assert "shared_pin: true" in pin_notice(other.project.cache)
+    assert "is pinned to release 1" in pin_notice(laptop.project.cache)
+    assert not json.loads((world.head / "record.json").read_text())["history"]["obeys_pin"]
+    assert not world.warnings
+
+
+def test_deleting_the_releases_ends_only_a_pin_that_the_clone_has_held(world):
+    laptop = world.clone(shared_pin=True)
+    for content in "abc":
+        laptop.deploy(content)
+    laptop.roll_back()
+
+    shutil.rmtree(laptop.project.cache.path("releases"))
+    laptop.pull()
+    assert laptop.history.pinned is None
+    assert len(world.warnings) == 1
+
+    world.clone().roll_back()
+    shutil.rmtree(laptop.project.cache.path("releases"))
+    laptop.pull()
+    assert laptop.history.pinned.content == "a"
+
+
+@pytest.mark.parametrize("text", ["{", "[]", '{"version": 99}', '{"version": 2, "history": 3}'])
+@pytest.mark.parametrize("place", ["head", "store"])
+def test_an_unreadable_copy_is_reported_and_kept(world, place, text):
+    laptop = world.clone(has_store=True)
+    laptop.deploy("a")
+    paths = {"head": world.head / "record.json", "store": world.store / "shop.json"}
+    damaged = paths.pop(place)
+    damaged.write_text(text)
+
+    laptop.deploy("b")
+
+    assert damaged.read_text() == text
+    assert [contents(path) for path in paths.values()] == [["a", "b"]]
+    assert len(world.warnings) == 1
+    assert ("upgrade coe" if "99" in text else "is damaged") in world.warnings[0]
+
+
+def test_without_any_copy_nothing_is_published(world):
+    world.clone().deploy("a", service=None)
+
+    assert not world.head.exists()
+    assert not world.warnings
+
+
+# --- Files ------------------------------------------------------------------------------------------------------------
+
+
+def test_the_head_keeps_the_files_of_releases_but_no_rows_and_nothing_unused(world):
+    laptop = world.clone()
+    weights = "w" * 2**21
+    laptop.pull()
+    (world.head / "unused").touch()
+
+    release = laptop.deploy("a", weights=weights, **{SAMPLES: "rows"})
+
+    assert {path.name for path in world.head.glob("[!.]*")} == {"record.json", sha256(weights)}
+    in_ci = world.clone()
+    with in_ci.command() as record:
+        assert record.fetch_release(release) == [SAMPLES]
+    assert stored_path(in_ci.project.cache, sha256(weights)).read_text() == weights
+    assert not stored_path(in_ci.project.cache, sha256("rows")).exists()
+    assert not world.warnings
+
+
+def test_the_largest_files_stay_at_home_and_can_come_from_the_project(world, monkeypatch):
+    monkeypatch.setattr(service_record, "MAX_SHARED_BYTES", 7)
+    release = world.clone().deploy("a", largest="666666", large="55555", small="333", middle="4444")
+
+    in_ci = world.clone()
+    (in_ci.project.folder / "large").write_text("55555")
+    (in_ci.project.folder / "largest").write_text("edited")
+    with in_ci.command() as record:
+        assert record.fetch_release(release) == ["largest"]
+
+    (in_ci.project.folder / "large").unlink()
+    with in_ci.command(service=None) as record:
+        assert record.fetch_release(release) == ["largest"]
+    assert len(list(stored_path(in_ci.project.cache, "any").parent.iterdir())) == 3
+
+
+# --- The store --------------------------------------------------------------------------------------------------------
+
+
+def test_services_that_share_a_store_keep_their_records_apart(world):
+    laptop = world.clone(has_store=True)
+    laptop.deploy("s", STAGING)
+    laptop.deploy("a")
+
+    assert contents(world.store / "shop.json") == ["a"]
+    assert contents(world.store / "shop/services/staging.json") == ["s"]
+    assert [entry.id for entry in read_index(world.store / "shop").services] == ["2", "1"]
+
+    shutil.rmtree(world.head.parent)
+    assert world.clone(has_store=True).pull(STAGING) == ["s"]
+    assert not world.warnings
+
+
+def test_a_fresh_clone_without_a_cluster_remembers_whose_record_it_has_read(world):
+    world.clone(has_store=True).deploy("a")
+    fresh, earlier = world.clone(has_store=True), world.clone(has_store=True)
+    earlier.project.cache.make_folder()
+    earlier.project.cache.path(SERVED).mkdir()
+
+    assert fresh.pull(service=None) == earlier.pull(service=None) == ["a"]
+    assert [entry.id for entry in read_index(fresh.project.cache.folder).services] == ["1"]
+    assert not read_index(earlier.project.cache.folder).services
+
+
+def test_a_service_that_was_never_deployed_takes_no_place_in_the_store(world):
+    world.clone(has_store=True).pull(SHOP.model_copy(update={"deployed_s": 0}))
+
+    assert not read_index(world.store / "shop").services
+
+
+def test_a_registered_service_gets_its_record_without_a_common_release(world):
+    laptop = world.clone(has_store=True)
+    laptop.deploy("a")
+    shutil.rmtree(world.head)
+    shutil.rmtree(world.store)
+    world.clone(has_store=True).deploy("b")
+    shutil.rmtree(world.head)
+
+    assert laptop.pull() == ["a", "b"]
+
+
+def test_a_record_from_before_the_index_needs_a_common_release(world):
+    original, copy, stranger = (world.clone(has_store=True) for _ in range(3))
+    original.deploy("a")
+    copy.pull()
+    original.deploy("b")
+    shutil.rmtree(world.head)
+    shutil.rmtree(world.store / "shop")
+
+    assert copy.pull(service=None) == ["a", "b"]
+
+    release = Release(number=0, deployed_s=7, summary="", content="x", files={})
+    write_history(stranger.project.cache, History(is_local=False).with_release(release, served="x"))
+    assert stranger.pull() == ["x"]
+
+
+def test_an_unidentified_service_neither_takes_nor_overwrites_a_registered_record(world):
+    world.clone(has_store=True).deploy("a")
+    stranger = world.clone()
+    stranger.deploy("x", service=None)
+    stranger.project.cache.path(SERVED).mkdir()
+    shutil.copy(world.clone(has_store=True).project.folder / "coe.yaml", stranger.project.folder)
+    stranger.project = ProjectFolder(stranger.project.folder)
+
+    assert stranger.pull(service=None) == ["x"]
+    assert contents(world.store / "shop.json") == ["a"]
+
+
+# --- The lock ---------------------------------------------------------------------------------------------------------
+
+
+def test_a_command_within_another_shares_its_record(world):
+    laptop = world.clone()
+
+    with laptop.command() as outer, laptop.command() as inner:
+        assert inner is outer
+        assert is_record_open(laptop.project)
+        assert not inner.has_new_measurements
+
+    assert not is_record_open(laptop.project)
+
+
+def test_a_command_that_does_not_wait_reads_a_locked_record_and_publishes_nothing(world):
+    laptop, reader = world.clone(), world.clone()
+    laptop.deploy("a")
+
+    with laptop.command():
+        with reader.command(waits=False):
+            assert reader.history.served == "a"
+            write_history(reader.project.cache, reader.history.changed(served="other"))
+
+        assert json.loads((world.head / "record.json").read_text())["history"]["served"] == "a"
+
+
+@pytest.mark.parametrize("options", [{}, {"ends_update": True}])
+def test_a_command_waits_for_the_holder_and_stops_it_only_on_request(world, monkeypatch, options):
+    laptop, other = world.clone(), world.clone()
+    is_waiting = threading.Event()
+    monkeypatch.setattr(head_folder, "time", SimpleNamespace(sleep=lambda _: is_waiting.set()))
+
+    def wait_for_lock():
+        with other.command(**options):
+            pass
+
+    with laptop.command() as record:
+        thread = threading.Thread(target=wait_for_lock)
+        thread.start()
+        assert is_waiting.wait(30)
+        assert ("coe up" in record.stop_requester()) == bool(options)
+    thread.join()
+
+
+def test_a_command_follows_the_service_that_the_previous_holder_has_started(world):
+    world.clone().deploy("s", STAGING)
+    services = iter([SHOP, STAGING, STAGING])
+    laptop = world.clone()
+
+    with locked_record(laptop.project, "coe up", world.warnings.append, lambda: Identity(next(services))) as record:
+        assert record.identity.service == STAGING
+        assert laptop.history.served == "s"
+
+
+# --- The cluster ------------------------------------------------------------------------------------------------------
+
+
+@pytest.fixture
+def connections(monkeypatch):
+    """The addresses that commands connect to."""
+    addresses = []
+    monkeypatch.setattr(service_record, "require_answer", lambda _: None)
+    monkeypatch.setattr(service_record, "default_address", lambda: "default:6379")
+    monkeypatch.setattr(connection, "connected", lambda address: contextlib.nullcontext(addresses.append(address)))
+    monkeypatch.setattr(served_plans, "served_applications", dict)
+    monkeypatch.setattr(identity_module, "resolve_service", lambda *_: Identity(SHOP))
+    return addresses
+
+
+@pytest.mark.parametrize(
+    ("where", "evidence", "expected"),
+    [
+        (None, None, []),
+        (None, "served", ["default:6379"]),
+        (None, "environment", ["default:6379"]),
+        (None, "home", ["default:6379"]),
+        (None, "name", ["default:6379"]),
+        ("cluster", None, ["up:6379"]),
+        ("cluster", "name", ["up:6379"]),
+        ("local", "served", []),
+        ("local", "name", ["default:6379"]),
+    ],
+)
+def test_a_command_connects_only_where_the_project_may_run(world, connections, monkeypatch, where, evidence, expected):
+    world.clone().deploy("a")
+    laptop = world.clone()
+    cache = laptop.project.cache
+    cache.make_folder()
+
+    if where is not None:
+        files.write(cache.path(STATE), RunningService(url="", address="up:6379", where=where, owns_cluster=False))
+    if evidence == "served":
+        cache.path(SERVED).mkdir()
+    if evidence == "environment":
+        monkeypatch.setenv("RAY_ADDRESS", "default:6379")
+    if evidence == "home":
+        (laptop.project.folder.parent / ".coe/shop").mkdir(parents=True)
+
+    with naming_application("shop" if evidence == "name" else None), shared_record(laptop.project, "coe report"):
+        assert connections == expected
+        assert laptop.history.served == ("a" if expected else "")
+
+
+def test_a_command_on_the_cluster_waits_for_the_lock_by_default(world, connections, monkeypatch):
+    monkeypatch.setenv("RAY_ADDRESS", "default:6379")
+    monkeypatch.setattr(head_folder.HeadFolder, "lock", lambda *_, **__: connections.append("waited"))
+
+    with shared_record(world.clone().project, "coe check", world.warnings.append):
+        assert connections == ["default:6379", "waited"]
+
+
+def test_a_head_that_cannot_be_locked_leaves_the_store_its_copy(world, monkeypatch):
+    def fail(*_, **__):
+        raise OSError("read-only file system")
+
+    monkeypatch.setattr(head_folder.HeadFolder, "lock", fail)
+    world.clone(has_store=True).deploy("a")
+
+    assert contents(world.store / "shop.json") == ["a"]
+    assert "read-only file system" in world.warnings[0]

@@ -1,0 +1,45 @@
+"""The options of a model's deployment that decide where its replicas run, and when they restart."""
+
+from coe.cluster.nodes import HEAD
+from coe.serving import app
+from coe.serving.app import CascadeArgs, build
+from coe.types import Scaling
+from coe.types.pool import Column
+from tests.serving.test_hosted import planned
+
+
+def deployments(plan, **args):
+    router = build(CascadeArgs(plan=plan, **args))._bound_deployment
+    models = {name.partition("@")[0]: model._bound_deployment for name, model in router.init_args[2].items()}
+    return {"router": router, **models}
+
+
+def test_with_autoscaling_the_client_of_a_hosted_model_keeps_no_worker():
+    options = deployments(planned(), scaling=Scaling())["large"].ray_actor_options
+
+    assert options == {"num_cpus": 0, "num_gpus": 0, "resources": {HEAD: app.HEAD_SHARE}}
+
+
+def test_new_example_values_restart_the_router_but_no_model(monkeypatch):
+    facts = []
+    monkeypatch.setattr(app, "versioned", lambda deployment, *read: facts.append((deployment.name, read)) or deployment)
+    plan = planned()
+
+    for example in (1.0, 2.0):
+        pool = plan.pool.model_copy(update={"columns": (Column(name="x", type="float64", example=example),)})
+        deployments(plan.model_copy(update={"pool": pool}))
+
+    assert [name for name, read in facts if facts.count((name, read)) == 1] == ["router", "router"]
+
+
+def test_each_deployment_gets_its_own_code_and_environment():
+    plan = planned()
+    small = next(placement.deployment for placement in plan.placements if placement.member == "small")
+
+    built = deployments(plan, code={small: "s3://code/small.zip"}, runtime_envs={small: {"env_vars": {"A": "1"}}})
+
+    assert built["small"].ray_actor_options["runtime_env"] == {
+        "env_vars": {"A": "1"},
+        "working_dir": "s3://code/small.zip",
+    }
+    assert "runtime_env" not in built["large"].ray_actor_options
