@@ -30,6 +30,7 @@ from coe.types.base import BoolArray, FloatArray, IntArray, Probabilities
 
 MAX_SETS = 512
 """The most sets that every model may answer with. Each is a column of the models' outputs."""
+EMPTY_SET = "[]"
 OTHER_SET = "other labels"
 MIN_CHECKSUMS = 256
 MIN_MARGIN = 4e-6
@@ -215,7 +216,7 @@ def label_margins(probs: Probabilities, answers: IntArray, n_labels: int) -> Flo
 
 def label_sets(classes: tuple[str, ...]) -> LabelSets | None:
     """Return the sets that classes stand for, or None if they are ordinary classes."""
-    return _parse_classes(classes) if classes[0] == set_name(()) else None
+    return _parse_classes(classes) if classes[0] == EMPTY_SET else None
 
 
 def recall_names(classes: tuple[str, ...]) -> tuple[str, ...]:
