@@ -37,7 +37,8 @@ def bill_of(plan, *records):
 
 
 def call(items, fee_usd, unpriced=0):
-    return BatchRun(1, "large", "cpu-node", 0.0, items, case.START_S, 0.0, "ok", fee_usd, unpriced=unpriced)
+    name = b"large".decode()  # as in a ledger, it equals the plan's without being the same object
+    return BatchRun(1, name, "cpu-node", 0.0, items, case.START_S, 0.0, "ok", fee_usd, unpriced=unpriced)
 
 
 def test_fees_are_priced_by_the_thousand_and_unknown_ones_are_named():

@@ -2,6 +2,7 @@
 
 import asyncio
 from collections import Counter
+from contextlib import nullcontext
 from itertools import combinations
 from types import SimpleNamespace
 from unittest import mock
@@ -222,3 +223,17 @@ def test_equal_checksums_of_different_label_sets_are_no_agreement():
     service.core = service.core_of(cascade, list(map(placement, cascade.members)), 0.2)
 
     assert [answer.tier for answer in service.ask([0, 1])] == [0, 1]
+
+
+@pytest.mark.parametrize("has_lost_vote", [False, True])
+def test_a_full_tier_rejects_a_query_unless_a_lost_vote_has_sent_it_there(has_lost_vote):
+    service = service_with(THREE_TIERS)
+    service.core.tiers[2].offer = list
+    if has_lost_vote:
+        service.faults["small"] = fails
+    rows = np.flatnonzero(route(THREE_TIERS, TABLE).tier == 2)[:1]
+
+    with nullcontext() if has_lost_vote else pytest.raises(Overloaded):
+        service.ask(rows)
+
+    assert [answer.status for answer in recorded_answers(service)] == ["fallback" if has_lost_vote else "refused"]

@@ -1,5 +1,7 @@
 """The options of a model's deployment that decide where its replicas run, and when they restart."""
 
+import pytest
+
 from coe.cluster.nodes import HEAD
 from coe.serving import app
 from coe.serving.app import CascadeArgs, build
@@ -43,3 +45,12 @@ def test_each_deployment_gets_its_own_code_and_environment():
         "working_dir": "s3://code/small.zip",
     }
     assert "runtime_env" not in built["large"].ray_actor_options
+
+
+@pytest.mark.parametrize(("max_routers", "has_peers"), [(1, False), (2, True)])
+def test_a_router_expects_peers_if_a_second_one_may_start(max_routers, has_peers):
+    assert CascadeArgs(plan=planned(), max_routers=max_routers).router_settings.has_peers == has_peers
+
+
+def test_a_replica_at_the_routers_site_accepts_the_least_batches():
+    assert deployments(planned())["small"].max_ongoing_requests == app.MEMBER_QUEUE
