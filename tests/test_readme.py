@@ -81,7 +81,9 @@ def test_the_first_example_has_the_commands_and_the_output_of_the_quickstart() -
     assert is_current(output, quickstart_session()), "run: pytest tests/serving/test_readme.py --golden-renew"
 
 
-@pytest.mark.parametrize(("plan_page", "bill_page"), [("quickstart", "quickstart")])
+@pytest.mark.parametrize(
+    ("plan_page", "bill_page"), [("quickstart", "quickstart"), ("manual/placement", "manual/bill")]
+)
 def test_the_shown_bill_confirms_the_shown_plan(plan_page: str, bill_page: str) -> None:
     def saving(page: str, command: str) -> str:
         output = " ".join(shown_outputs(ROOT / "docs" / f"{page}.md")[command].split())
