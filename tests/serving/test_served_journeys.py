@@ -155,7 +155,7 @@ def test_the_bill_is_shared_among_teams_by_their_queries(ports, tmp_path):
         new_token = ("token", "new", "--add", "tokens.yaml", "--name")
         tokens = {team: run(project.folder, *new_token, team).stdout.strip() for team in queries}
         settings = project.read_settings()
-        settings["service"]["access"] = {"tokens": "tokens.yaml"}
+        settings["service"] |= {"access": {"tokens": "tokens.yaml"}, "billing": {"split": "queries"}}
         project.write_settings(settings)
 
         try:
