@@ -39,7 +39,7 @@ def fit_ridge(kernel: NDArray[Any], targets: FloatArray, penalty: float) -> Ridg
 
     factor = cholesky(kernel + penalty * np.eye(len(kernel)), lower=True, overwrite_a=True, check_finite=False)
 
-    # The inverse of the equations is `root.T @ root`. Computing all of it would take four times as long.
+    # The inverse of the equations is `root.T @ root`. Only its diagonal is needed, so it is never formed.
     root, _ = lapack.dtrtri(factor, lower=True, overwrite_c=True)
     dual = root.T @ (root @ targets)
     diagonal = np.einsum("ij,ij->j", root, root)
