@@ -1,7 +1,8 @@
 """The files that the tests of `make test-release` depend on, and their digest.
 
-Every tracked file counts, except for prose and for the Python files in `tests/`. These count if the tests name them,
-directly or through other files. A name in any string is enough, which errs on the side of testing again.
+Every tracked file counts, except for prose, the Python files in `tests/`, and the programs in `.ci/`'s folders. These
+count if the tests name them, directly or through other files. A name in any string is enough, which errs on the side
+of testing again.
 """
 
 from __future__ import annotations
@@ -27,7 +28,9 @@ TEST_FILES = {
 }
 """Target -> the files that it runs: a pattern for their paths, and a regular expression for their text."""
 
-_COUNTS_IF_NAMED = re.compile(r"[^/]+\.md|docs/.+\.(md|svg|png)|\.github/.+|tests/(?!stored/|golden/).+\.py")
+_COUNTS_IF_NAMED = re.compile(
+    r"[^/]+\.md|docs/.+\.(md|svg|png)|\.github/.+|\.ci/\w+/.+|tests/(?!stored/|golden/).+\.py"
+)
 
 
 class Inputs:
