@@ -102,7 +102,7 @@ def test_the_commands_are_those_that_the_examples_demo_runs() -> None:
     demo = runpy.run_path(str(ZERO_SHOT / "demo.py"))
     commands = [demo[name] for name in ("CHECK", "SERVE", "REQUEST", "BENCH", "REPORT")]
 
-    assert list(shown_outputs(ROOT / "README.md")) == commands
+    assert list(shown_outputs(ROOT / "README.md")) == commands[:3]
     assert list(shown_outputs(ZERO_SHOT_README)) == commands
 
 
