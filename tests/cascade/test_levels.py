@@ -5,7 +5,9 @@ from types import SimpleNamespace
 import pytest
 
 import coe
-from coe.cascade.certify import fallback_procedure, initial_levels
+from coe.cascade.candidates import MAX_CANDIDATES
+from coe.cascade.certify import certify_all, fallback_procedure, initial_levels
+from coe.errors import InvalidInput
 from tests.support import factories
 
 
@@ -50,3 +52,40 @@ def test_the_comparison_has_the_reference_models_accuracy_on_the_certification_r
     cascade = coe.certify(coe.search(table, {"small": 1, "large": 20}, "large", max_loss=0.1), table)
 
     assert cascade.compared.reference_accuracy == pytest.approx((held_out.answers[:, 1] == held_out.labels).mean())
+
+
+def written_front(table, thresholds):
+    """A front whose candidates, from the safest to the cheapest, all pass."""
+    front = coe.search(table, {"small": 1, "large": 20}, "large", max_loss=0.5)
+    cascades = [factories.cascade(first=("small",), threshold=threshold) for threshold in thresholds]
+    points = tuple(
+        front.alone.model_copy(update={"cascade": cascade, "cost_per_1k": threshold})
+        for cascade, threshold in zip(cascades, thresholds, strict=True)
+    )
+    changes = {"candidates": points, "path": (), "chosen": points[0], "simple_candidates": 0, "method": "written"}
+    return front.model_copy(update=changes)
+
+
+def proposed_thresholds(front, table):
+    *cascades, alone = certify_all(front, table)
+    assert alone.members == ("large",)
+    return [cascade.tiers[0].threshold for cascade in cascades]
+
+
+def test_fine_thresholds_and_a_long_path_are_thinned_to_a_few_that_include_both_ends():
+    table = factories.table(n=400, members=("small", "large"))
+    thresholds = [round(0.99 - step / 100, 2) for step in range(3 * MAX_CANDIDATES + 1)]
+    written = written_front(table, thresholds)
+    searched = written.model_copy(update={"method": "exhaustive"})
+    on_path = searched.model_copy(update={"candidates": (), "path": written.candidates[:10]})
+
+    assert proposed_thresholds(searched, table) == thresholds[::-1]
+    assert proposed_thresholds(written, table) == thresholds[::-3]
+    assert proposed_thresholds(on_path, table) == thresholds[9::-3]
+
+
+def test_a_front_for_a_budget_has_no_limit_to_certify():
+    table = factories.table(n=400, members=("small", "large"))
+
+    with pytest.raises(InvalidInput, match="budget"):
+        coe.certify(written_front(table, [0.9]).model_copy(update={"is_for_budget": True}), table)

@@ -98,3 +98,12 @@ def test_a_model_without_a_gpu_profile_is_priced_at_a_typical_vcpu_beside_the_gp
     profiles = Profiles(profiles=(factories.profile("m", T4.cpu_side.accelerator, 0.01),))
 
     assert unit_costs(["m"], profiles, Prices(offers=(T4,)), 1) == {"m": pytest.approx(0.03 * 0.045 / 3600)}
+
+
+def test_a_smaller_batch_counts_only_where_the_loads_batch_may_not_fit():
+    """Batches above four are slow here, but the load fills them."""
+    timings = tuple(t.model_copy(update={"latency_p50_s": 9.0}) if t.batch_size > 4 else t for t in SLOW.timings)
+    sized = tuple(t.model_copy(update={"memory_gib": 2.0 * t.batch_size}) for t in SLOW.timings)
+
+    assert costs(Prices(offers=(T4,)), batch=16, timings=timings) == pytest.approx(0.001 * 9 / 16)
+    assert costs(Prices(offers=(T4,)), batch=16, timings=sized) == pytest.approx(0.001 * 0.06 / 4)

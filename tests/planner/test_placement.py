@@ -259,11 +259,8 @@ def test_cheaper_cascade_is_chosen_within_a_shared_delta() -> None:
     ],
 )
 def test_certificate_weaker_than_the_guarantee_is_rejected(guarantee, rule) -> None:
-    table = factories.table(n=4000)
-    cascade = calibrate(factories.cascade(), table, "large", 0.04, 0.05)
-
     with pytest.raises(InvalidInput, match=rule):
-        make_plan(cascades=[cascade], table=table, workload=factories.workload(**guarantee))
+        make_plan(workload=factories.workload(**guarantee))
 
 
 def test_uncertified_or_stale_cascade_is_rejected() -> None:

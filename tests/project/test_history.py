@@ -197,3 +197,20 @@ def test_an_unreadable_history_is_not_taken_for_an_empty_one(tmp_path, damage):
 
     with pytest.raises(InvalidInput, match="cannot be read"):
         read_history(ProjectCache(tmp_path), is_local=False)
+
+
+def test_a_history_keeps_the_five_releases_that_the_guide_promises():
+    assert listed(deployed(EMPTY, *"abcdefg")) == [(3, "c"), (4, "d"), (5, "e"), (6, "f"), (7, "g")]
+
+
+def test_a_pin_without_any_release_has_no_effect():
+    history = EMPTY.changed(pinned_s=1.0)
+
+    assert (history.is_pinned_here, history.pin_notice) == (False, "")
+
+
+def test_a_pin_of_0_9_0_stays_on_its_release_when_another_follows():
+    old = deployed(EMPTY, "a", "b").model_copy(update={"pinned_s": 5.0, "pin_changed_s": None})
+
+    assert deployed(old, "c").pinned.content == "b"
+    assert old.merged(deployed(EMPTY, "c", at_s=4e9)).pinned.content == "b"

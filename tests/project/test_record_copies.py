@@ -202,6 +202,15 @@ def test_the_head_keeps_the_files_of_releases_but_no_rows_and_nothing_unused(wor
     assert not world.warnings
 
 
+@pytest.mark.parametrize(("limit", "missing"), [(6, ["large"]), (7, [])])
+def test_the_limit_counts_the_bytes_of_all_files(world, monkeypatch, limit, missing):
+    monkeypatch.setattr(service_record, "MAX_SHARED_BYTES", limit)
+    release = world.clone().deploy("a", large="4444", small="333")
+
+    with world.clone().command() as record:
+        assert record.fetch_release(release) == missing
+
+
 def test_the_largest_files_stay_at_home_and_can_come_from_the_project(world, monkeypatch):
     monkeypatch.setattr(service_record, "MAX_SHARED_BYTES", 7)
     release = world.clone().deploy("a", largest="666666", large="55555", small="333", middle="4444")
@@ -342,6 +351,14 @@ def test_a_command_follows_the_service_that_the_previous_holder_has_started(worl
     with locked_record(laptop.project, "coe up", world.warnings.append, lambda: Identity(next(services))) as record:
         assert record.identity.service == STAGING
         assert laptop.history.served == "s"
+
+
+@pytest.mark.parametrize(("waits", "served"), [(False, None), (True, "running")])
+def test_a_command_that_has_not_waited_or_has_found_its_service_running_stays_with_it(world, waits, served):
+    identities = iter([Identity(SHOP, served=served), Identity(STAGING), Identity(STAGING)])
+
+    with locked_record(world.clone().project, "coe up", print, lambda: next(identities), waits=waits) as record:
+        assert record.identity.service == SHOP
 
 
 # --- The cluster ------------------------------------------------------------------------------------------------------

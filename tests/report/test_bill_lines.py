@@ -84,3 +84,10 @@ def test_beside_models_a_router_is_billed_only_for_its_own_node():
     _, lines, _ = bill_of(plan, span("cpu-node", count=3))
 
     assert (lines["router: cpu-node"].usd, lines["idle: cpu-node"].usd) == pytest.approx((0.001, 0.002))
+
+
+def test_a_call_of_unknown_price_without_any_item_has_no_unit_price():
+    _, lines, _ = bill_of(with_hosted_large(), call(0, 0.0, unpriced=1))
+
+    line = lines["tier 2: fees of large + 1 requests of unknown price"]
+    assert (line.quantity, line.unit_price_usd, line.usd) == (0, 0, 0)

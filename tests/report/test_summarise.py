@@ -2,6 +2,7 @@
 
 from __future__ import annotations
 
+from dataclasses import replace
 from typing import Any
 
 import numpy as np
@@ -11,10 +12,12 @@ from hypothesis import strategies as st
 
 from coe.cascade.evaluate import accuracy_interval
 from coe.errors import InvalidInput
-from coe.report.summarise import gather, summarise
+from coe.report.summarise import gather, summarise, summarised
 from coe.report.sums.window import cut_span, part_of_run
 from coe.report.types import Report
 from coe.types.records import Answer, BatchRun, Bench, NodeSpan, Record
+from coe.types.shift import ShiftStatus
+from coe.types.workloads import Link, LinkTraffic, Sites
 from tests.support import report_case as case
 
 
@@ -446,3 +449,32 @@ def test_the_promised_quantile_is_the_smallest_time_that_enough_requests_met(tim
     assert latency.observed_s is not None
     assert (took <= latency.observed_s).mean() >= q - 1e-9
     assert (took < latency.observed_s).mean() < q
+
+
+# --- Findings ---------------------------------------------------------------------------------------------------------
+
+
+@pytest.mark.parametrize(("after_s", "is_shown"), [(None, False), (-5, True), (60, True), (61, False)])
+def test_a_shift_alert_belongs_to_a_report_unless_it_fired_well_after_its_period(after_s, is_shown):
+    gathered = gather(case.plan(), case.records(), case.bench())
+    status = ShiftStatus(since_s=None if after_s is None else case.END_S + after_s, says="more escalations")
+    gathered = replace(gathered, facts=replace(gathered.facts, shift=status))
+
+    result = summarised(case.plan(), gathered, bench=case.bench())
+
+    assert any("more escalations" in sentence for sentence in result.verdict) == is_shown
+    assert result.shift == (None if after_s == 61 else status)
+
+
+def test_a_report_counts_the_bytes_that_crossed_a_link():
+    """Three of the ten queries cross it, each with 1,000 bytes."""
+    plan = case.plan()
+    sites = Sites(ingress="edge", links=(Link(to_site="cloud", round_trip_s=0.0),), bytes_per_item=744)
+    remote = plan.placements[2].model_copy(update={"link_traffic": LinkTraffic(bytes=1000, usd=0.0)})
+    workload = plan.workload.model_copy(update={"sites": sites})
+
+    result = report(plan=plan.model_copy(update={"workload": workload, "placements": (*plan.placements[:2], remote)}))
+
+    assert result.transfer.crossed_bytes == pytest.approx(3000)
+    assert any("3 kB" in sentence for sentence in result.verdict)
+    assert report().transfer is None

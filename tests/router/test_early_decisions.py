@@ -5,11 +5,13 @@ from __future__ import annotations
 import asyncio
 
 import numpy as np
+import pytest
 from hypothesis import given, settings
 from hypothesis import strategies as st
 
 from coe.cascade.evaluate import route
 from coe.router.queries import Unanswered
+from coe.types import Cascade, Tier
 from coe.types.records import Answer
 from coe.types.tables import PredictionTable
 from tests.support import factories
@@ -82,3 +84,20 @@ def test_member_speeds_affect_neither_answers_nor_accounting(
     accounted = [sum(r.items for r in service.runs if r.member == m) for m in cascade.members]
     assert accounted == routing.asked.sum(axis=0).tolist()
     assert len([r for r in service.records if isinstance(r, Answer)]) == len(table)
+
+
+@pytest.mark.parametrize("quorum", [2, 3])
+@pytest.mark.parametrize("carries", [False, True])
+def test_a_query_waits_for_a_slow_vote_only_if_its_outcome_or_the_next_tier_needs_it(quorum, carries):
+    first = Tier(members=("middle", "other", "small"), rule="vote", quorum=quorum)
+    last = Tier(members=("large",), rule="pool:1,0.3,0.3,0.3", carry=1) if carries else Tier(members=("large",))
+    cascade = Cascade(tiers=(first, last))
+    service = Service(cascade, batch_size=len(TABLE), latency_s=2.0)
+    service.faults["other"] = service.slow(0.5)
+
+    answers = service.ask()
+
+    assert [answer.answer for answer in answers] == route(cascade, TABLE).answer.tolist()
+    middle, small = TABLE.outputs(("middle", "small")).answers.T
+    leaves_early = middle == small if quorum == 2 else (middle != small) & (not carries)
+    assert [answer.done_s - answer.arrival_s < 0.5 for answer in answers] == leaves_early.tolist()

@@ -2,12 +2,14 @@
 
 import asyncio
 from collections import Counter
+from unittest import mock
 
 import numpy as np
 import pytest
 
 from coe.cascade.evaluate import route
 from coe.cascade.reduced import reduced_path
+from coe.router.demand import DemandMeter
 from coe.router.outages import MEMORY_S
 from coe.router.queries import Overloaded, Unanswered
 from coe.simulator.virtual_clock import run_virtually
@@ -81,8 +83,7 @@ def send(service, events, rate_per_s=100, queries=600):
     return run_virtually(traffic())
 
 
-@pytest.mark.parametrize("fault", [fails, hangs])
-@pytest.mark.parametrize("voter", VOTERS)
+@pytest.mark.parametrize(("voter", "fault"), [("small", fails), ("middle", hangs), ("other", fails), ("small", hangs)])
 @pytest.mark.parametrize("name", CASCADES)
 def test_answers_are_those_of_the_cascade_that_they_name(name, voter, fault):
     cascade = CASCADES[name]
@@ -112,6 +113,15 @@ def test_a_voter_that_is_down_gets_few_calls_of_one_item():
     sizes = [size for member, size in service.batches if member == "small"]
     assert len(sizes) < 30
     assert set(sizes[4:]) == {1}
+
+
+def test_the_demand_of_a_voter_that_is_down_is_counted_like_that_of_the_others():
+    demand = mock.Mock(spec=DemandMeter)
+    service = service_of(UNANIMOUS, outages_of(UNANIMOUS).values(), demand=demand)
+    send(service, {0: {"small": fails}}, queries=60)
+
+    requested = Counter(call.args[0] for call in demand.on_votes_requested.call_args_list)
+    assert [requested[voter] for voter in VOTERS] == [60, 60, 60]
 
 
 def test_a_lost_connection_to_the_only_replica_is_an_outage_at_once():

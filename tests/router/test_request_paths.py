@@ -3,7 +3,7 @@
 import asyncio
 from collections import Counter
 from contextlib import nullcontext
-from itertools import combinations
+from itertools import combinations, product
 from types import SimpleNamespace
 from unittest import mock
 
@@ -237,3 +237,38 @@ def test_a_full_tier_rejects_a_query_unless_a_lost_vote_has_sent_it_there(has_lo
         service.ask(rows)
 
     assert [answer.status for answer in recorded_answers(service)] == ["fallback" if has_lost_vote else "refused"]
+
+
+def test_an_internal_error_reaches_the_callback_of_submit():
+    service = service_with()
+    service.core.tiers[0].offer = lambda queries: queries[0].result.set_exception(KeyError("a bug"))
+
+    async def talk():
+        result = asyncio.get_running_loop().create_future()
+        service.core.submit(items([0]), 10.0, result.set_result)
+        return await result
+
+    assert isinstance(service.during(talk()), KeyError)
+
+
+def test_each_waiting_kind_of_query_and_busy_replicas_leave_no_spare_capacity():
+    (tier,) = service_with(Cascade(tiers=(Tier(members=("large",)),))).core.tiers
+
+    for ordinary, has_bulk, has_spare_replica in product([False, True], repeat=3):
+        tier.queue = SimpleNamespace(ordinary=[0] * ordinary, has_bulk=has_bulk)
+        tier._capacity = SimpleNamespace(has_spare_replica=has_spare_replica)
+        assert tier.has_spare_capacity == ((ordinary, has_bulk, has_spare_replica) == (False, False, True))
+
+
+def test_the_sample_and_the_audits_learn_the_number_of_routers():
+    service = service_with()
+    service.core.sample_answers = SimpleNamespace(routers=1)
+    service.core.audits = mock.Mock()
+
+    async def talk():
+        service.core.set_router_count(3)
+
+    service.during(talk())
+
+    assert service.core.sample_answers.routers == 3
+    assert service.core.audits.sampler.set_router_count.call_args.args[0] == 3
