@@ -93,6 +93,7 @@ TABLES: dict[int, tuple[Default, ...]] = {
         Default("service.scaling.rent_beyond_plan", True, "Allows standbys for sold-out instance types.", _autoscales),
         Default("service.slow_calls", "wait", "Prefers a late certified answer to a degraded one."),
         Default("service.strict_uploads", True, "Uploads only planned models, and none with withheld data."),
+        Default("service.strict_target", True, "Changes nothing if a command could mean several services."),
         Default("service.shared_pin", True, "Keeps a rollback in every clone."),
         Default("service.ledger.history_days", 90, "Deletes exported live queries after 90 days."),
         Default("service.billing.split", "work", "Charges each team for the work that it caused.", _is_any_project),

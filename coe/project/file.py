@@ -203,6 +203,8 @@ class ServiceSettings(FrozenModel):
     """Leave out the files of models outside the plan. If the rows are withheld, also refuse to deploy a saved model
     that holds a table or a secret, instead of warning.
     """
+    strict_target: bool = False
+    """Refuse a change that could mean several of the project's services. By default, it warns and takes one."""
     shared_pin: bool = False
     """After a rollback, `coe up` keeps the restored release in every clone. By default, other clones only warn."""
 
@@ -459,6 +461,11 @@ class ProjectFile(FrozenModel):
         if not self.is_label_free or "audits" in self.service.model_fields_set:
             return False
         return not self.cascade or self.reference in self.placement
+
+    @property
+    def has_strict_target(self) -> bool:
+        """Whether a change must identify its service. No gateway had several before that key, so all of them must."""
+        return self.service.strict_target or bool(self.routes)
 
     @property
     def trains_students(self) -> bool:

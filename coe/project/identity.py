@@ -55,6 +55,7 @@ class Intent:
             original, and a new name continues the project's only service if that has been stopped.
         is_temporary: Whether the cluster ends with this process.
         read_pool: See `Recognizer`.
+        is_strict: Whether a change is rejected if it could mean several services. Otherwise it gets a warning.
     """
 
     action: Literal["read", "change", "deploy"] = "read"
@@ -65,6 +66,7 @@ class Intent:
     is_builder: bool = False
     is_temporary: bool = False
     read_pool: Callable[[], Pool] | None = None
+    is_strict: bool = False
 
 
 @dataclass(frozen=True)
@@ -101,8 +103,9 @@ def resolve_service(project: ProjectFolder, intent: Intent) -> Identity:
     """Return the service that a command means on the connected cluster, and point `project.cache` at its files.
 
     Raises:
-        InvalidInput: The command would change one of several services, or `--name` names none.
+        InvalidInput: With `strict_target`, the command would change one of several services. Or `--name` names none.
     """
+    intent = replace(intent, is_strict=project.file.has_strict_target)
     cluster = head_node.address()
     applications = {name: app.for_project(project.name) for name, app in served_plans.served_applications().items()}
     recognizer = Recognizer(project, intent.read_pool, intent.route_prefix or stated_route(project))
@@ -264,10 +267,16 @@ def _choose_application(
 
 
 def _undecided(candidates: Mapping[str, Served], first: str, intent: Intent) -> str:
-    """Reject a change, or warn a reader that it gets the first candidate."""
+    """Warn that a command gets the first candidate, or reject it if it is a strict change."""
     lines = [f"  {intent.command_for(name)}    # at {app.route_prefix}" for name, app in candidates.items()]
     if intent.action == "read":
         log.warning("this uses the application %s. To choose one, add:\n%s", first, "\n".join(lines))
+        return first
+
+    if not intent.is_strict:
+        tip = "To change nothing in such a case, write `strict_target: true` under `service` in coe.yaml."
+        choices = "\n".join([*lines, tip])
+        log.warning("this changes the application %s, but it could mean another. To choose one:\n%s", first, choices)
         return first
 
     rule = f"is required, because this project has several services on the cluster {head_node.address()}"

@@ -17,7 +17,7 @@ from coe.errors import CoeError, Command, InvalidInput, Problem, command_applica
 from coe.project.folder import ProjectFolder, locked, log
 from coe.project.layout import STOP_REQUEST
 from coe.project.lock import LockState, try_lock
-from coe.project.running import running
+from coe.project.running import STATE, running
 from coe.project.services import read_index
 from coe.storage.versioned import read_fields, write_fields
 
@@ -30,10 +30,10 @@ def describe_process(command: str) -> str:
 def check_cluster_choice(project: ProjectFolder, address: str | None, *command: str) -> None:
     """Check a command without an address, in a folder that has deployed to several clusters.
 
-    Without `--name`, it means the folder's latest deployment, and only gets a warning.
+    Without `--name`, it means the folder's last `coe up`, and only gets a warning.
 
     Raises:
-        InvalidInput: It has `--name`, or this machine belongs to another of those clusters.
+        InvalidInput: It has `--name`. Or, with `strict_target`, this machine belongs to another of those clusters.
     """
     if address or os.environ.get("RAY_ADDRESS") or project.cache.service is None:
         return
@@ -47,11 +47,15 @@ def check_cluster_choice(project: ProjectFolder, address: str | None, *command: 
 
     commands = "\n".join(f"  {Command(command[0], *command[1:], '--address', cluster)}" for cluster in clusters)
     latest = max(entries, key=lambda entry: entry.deployed_s)
-    if name is not None or latest.cluster != chosen:
+    if name is not None or (latest.cluster != chosen and project.file.has_strict_target):
         rule = "is required, because this project has services on several clusters"
         raise InvalidInput(Problem("--address", rule, remedy=f"nothing was changed. Run one of:\n{commands}"))
 
-    effect = "" if running(project) is None else f", so this uses that of the last `coe up`, {chosen}"
+    if latest.cluster != chosen and project.cache.for_service(latest).path(STATE).exists():
+        project.cache.service = latest
+
+    cluster = project.cache.service.cluster
+    effect = "" if running(project) is None else f", so this uses that of the last `coe up`, {cluster}"
     log.warning("this project has run on several clusters%s. To choose one:\n%s", effect, commands)
 
 

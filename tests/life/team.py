@@ -192,7 +192,8 @@ class Team(RuleBasedStateMachine):
             file.write(f'\n{name.upper()} = "version.txt"\n')
 
         settings = read_settings(folder) | {"name": name if has_name else None, "lazy_advice": True}
-        settings["service"] = {"shared_pin": True, "ledger": {"parquet": str(self.world.disk / f"store-{name}")}}
+        store = str(self.world.disk / f"store-{name}")
+        settings["service"] = {"shared_pin": True, "strict_target": True, "ledger": {"parquet": store}}
         (folder / "coe.yaml").write_text(yaml.safe_dump({key: v for key, v in settings.items() if v is not None}))
         return folder
 

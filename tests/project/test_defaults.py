@@ -36,6 +36,7 @@ RELEASED = {
         "service.scaling.rent_beyond_plan": True,
         "service.slow_calls": "wait",
         "service.strict_uploads": True,
+        "service.strict_target": True,
         "service.shared_pin": True,
         "service.ledger.history_days": 90,
         "service.billing.split": "work",

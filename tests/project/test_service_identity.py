@@ -61,11 +61,31 @@ def test_a_command_names_its_service_first_and_prices_a_second_fleet(shop, clust
     assert (release.application, release.cluster) == ("shop", ADDRESS)
 
 
-def test_if_nothing_decides_nothing_changes_and_each_proposed_command_works(shop, cluster):
+def blue_and_green(shop, cluster):
+    """Replace the project's service with two of other names, each with two releases."""
     run(shop, "down")
     for name in ("blue", "green", "blue", "green"):
         cluster.serve_run(with_notes(shop, str(len(list(cluster.folder.iterdir())))), name=name)
-    before = dict(cluster.running)
+    return dict(cluster.running)
+
+
+@pytest.mark.parametrize("command", ["serve run", "rollback"])
+def test_by_default_an_ambiguous_change_warns_and_takes_the_first_as_0_10_0_did(shop, cluster, caplog, command):
+    before = blue_and_green(shop, cluster)
+
+    if command == "rollback":
+        coe.open(shop).up(address=ADDRESS, rollback=True)
+    else:
+        cluster.serve_run(with_notes(shop, "new"))
+
+    assert [cluster.running[name] == before[name] for name in cluster.running] == [False, True]
+    assert "--name green" in caplog.text
+    assert "strict_target: true" in caplog.text
+
+
+def test_if_nothing_decides_nothing_changes_and_each_proposed_command_works(shop, cluster):
+    edit(shop, service={"strict_target": True})
+    before = blue_and_green(shop, cluster)
 
     refused = attempt(shop, "up", "--rollback", "--address", ADDRESS)
     with pytest.raises(coe.InvalidInput, match="serve run .* --name green"):
@@ -111,6 +131,21 @@ def test_with_two_clusters_a_plain_command_follows_the_last_up_and_warns(shop, c
     assert [coe.open(shop).down() for _ in range(2)] == [True, False]
     assert cluster.clusters == {ADDRESS: first, SECOND: {}}
     assert f"coe down --address {ADDRESS}" in caplog.text
+
+
+@pytest.mark.parametrize("is_strict", [False, True])
+def test_on_a_node_of_the_other_cluster_down_follows_the_last_up_unless_it_is_strict(
+    shop, cluster, monkeypatch, is_strict
+):
+    edit(shop, service={"strict_target": is_strict})
+    cluster.clusters[SECOND] = {}
+    run(shop, "up", "--address", SECOND)
+    monkeypatch.setattr(rollout.local_cluster, "default_address", lambda: ADDRESS)
+
+    result = attempt(shop, "down")
+
+    assert result.exit_code == (2 if is_strict else 0)
+    assert [list(running) for running in cluster.clusters.values()] == [["shop"], ["shop"] if is_strict else []]
 
 
 def test_with_two_clusters_a_change_by_name_needs_an_address(shop, cluster):
