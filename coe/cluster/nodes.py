@@ -37,6 +37,7 @@ _RAY_UNITS = 10_000
 Selector = dict[str, str]
 Options = dict[str, Any]
 """Ray actor options."""
+_Preference = Callable[[Offer], bool]
 
 
 class Places(Protocol):
@@ -142,24 +143,54 @@ def is_selected(labels: Mapping[str, str], selector: Mapping[str, str]) -> bool:
 
 def possible_offers(node: Node, offers: Sequence[Offer], router_type: str = "") -> list[Offer]:
     """Return the offers that describe a node or its machine best. There are several if nothing tells them apart."""
+    by_size: list[_Preference] = [
+        lambda offer: machine_size(offer)[1] >= node.cpus,
+        lambda offer: _has_size_of(node, offer) or (is_divisible(offer) and _size(offer) == declared_size(node, offer)),
+        lambda offer: offer.accelerators_per_node == node.gpus,
+    ]
+    candidates = _best_offers(node, offers, router_type, by_size)
+
+    # A whole machine settles a tie, and a head that runs the router is billed as the router's type.
+    whole = _whole_machine_offers(node, offers, router_type)
+    if len(whole) == 1 and (len(candidates) > 1 or (node.is_head and whole[0].node_type == router_type)):
+        return whole
+    return candidates
+
+
+def _whole_machine_offers(node: Node, offers: Sequence[Offer], router_type: str) -> list[Offer]:
+    """Like `possible_offers`, but without taking a node for a pod. It may have more CPUs than its instance type."""
+
+    def is_filled(offer: Offer) -> bool:
+        has_cpus = node.gpus > 0 or node.is_head or offer.for_routers or node.cpus >= offer.declared_cpus
+        return has_cpus and (node.gpus == offer.accelerators_per_node or offer.node_type == HERE)
+
+    return _best_offers(node, offers if node.node_type else list(filter(is_filled, offers)), router_type)
+
+
+def _best_offers(
+    node: Node, offers: Sequence[Offer], router_type: str, by_size: Sequence[_Preference] = ()
+) -> list[Offer]:
+    """Return the offers that can host a node, narrowed by each preference that any of them satisfies."""
     if node.node_type:
         candidates = [offer for offer in offers if node.node_type in (offer.machine_type, offer.node_type)]
     else:
         candidates = [offer for offer in offers if _can_host(offer, node)]
 
     is_spot = node.labels.get(MARKET_LABEL) == "spot"
-    preferences: list[Callable[[Offer], bool]] = [
+    preferences: list[_Preference] = [
         lambda offer: bool(node.gpu_model) and accelerators.is_same(offer.accelerator, node.gpu_model),
-        lambda offer: _size(offer) == (node.gpus, node.cpus),
-        lambda offer: machine_size(offer)[1] >= node.cpus,
-        lambda offer: is_divisible(offer) and _size(offer) == declared_size(node, offer),
-        lambda offer: offer.accelerators_per_node == node.gpus,
+        lambda offer: _has_size_of(node, offer),
+        *by_size,
         lambda offer: MARKET_LABEL in node.labels and (offer.market == "spot") == is_spot,
         lambda offer: offer.node_type == router_type if node.is_head else not offer.for_routers,
     ]
     for is_preferred in preferences:
         candidates = [offer for offer in candidates if is_preferred(offer)] or candidates
     return candidates
+
+
+def _has_size_of(node: Node, offer: Offer) -> bool:
+    return _size(offer) == (node.gpus, node.cpus)
 
 
 def _size(offer: Offer) -> tuple[int, int]:
@@ -305,14 +336,35 @@ class Matching:
         self.all_nodes = nodes
         self.head = next((node for node in nodes if node.is_head), None)
         self.possible_offers = {node.id: possible_offers(node, offers, plan.router.node_type) for node in nodes}
-        self.nodes: dict[str, list[Node]] = {}
+        self.nodes = self._nodes_by_type(offers)
         """Node type of the plan -> its nodes."""
-        for wanted in plan.nodes:
-            own = [n for n in nodes if [offer.node_type for offer in self.possible_offers[n.id]] == [wanted.node_type]]
+
+        if self._lacking():
+            self._try_whole_machines(offers)
+
+    def _try_whole_machines(self, offers: Sequence[Offer]) -> None:
+        """Take no node for a pod, if the plan then lacks fewer nodes. Up to release 0.10.0, none was."""
+        as_pods = self.possible_offers, self.nodes
+        lacking = sum(self._lacking().values())
+
+        router_type = self.plan.router.node_type
+        self.possible_offers = {node.id: _whole_machine_offers(node, offers, router_type) for node in self.all_nodes}
+        self.nodes = self._nodes_by_type(offers)
+
+        if sum(self._lacking().values()) >= lacking:
+            self.possible_offers, self.nodes = as_pods
+
+    def _nodes_by_type(self, offers: Sequence[Offer]) -> dict[str, list[Node]]:
+        by_type = {}
+        for wanted in self.plan.nodes:
+            planned = self.plan.offer(wanted.node_type)
+            own = [n for n in self.all_nodes if [o.node_type for o in self.possible_offers[n.id]] == [wanted.node_type]]
             labelled = [node for node in own if node.node_type]
-            as_planned = [n for n in own if n.node_type or relative_size(n, plan.offer(wanted.node_type)) == 1]
+            as_planned = [node for node in own if node.node_type or relative_size(node, planned) == 1]
+
             enough = (group for group in (labelled, as_planned, own) if len(group) >= wanted.count)
-            self.nodes[wanted.node_type] = next(enough, own + self._lookalikes(wanted.node_type, offers))
+            by_type[wanted.node_type] = next(enough, own + self._lookalikes(wanted.node_type, offers))
+        return by_type
 
     def _lookalikes(self, node_type: str, offers: Sequence[Offer]) -> list[Node]:
         """Return the nodes that match no offer, but would have a node type if only Ray's label counted."""
@@ -322,8 +374,11 @@ class Matching:
 
     def missing(self) -> dict[str, int]:
         """Return the number of nodes that the plan needs beyond those that the cluster has or can add, by type."""
-        lacking = {n.node_type: n.count - len(self.nodes[n.node_type]) for n in self.plan.nodes}
-        return {node_type: count for node_type, count in lacking.items() if count > 0 and not self.can_grow(node_type)}
+        return {node_type: count for node_type, count in self._lacking().items() if not self.can_grow(node_type)}
+
+    def _lacking(self) -> dict[str, int]:
+        shortfalls = {n.node_type: n.count - len(self.nodes[n.node_type]) for n in self.plan.nodes}
+        return {node_type: count for node_type, count in shortfalls.items() if count > 0}
 
     def can_grow(self, node_type: str) -> bool:
         """Return whether the autoscaler adds nodes of a type on demand. It cannot if replicas select nodes by ID."""

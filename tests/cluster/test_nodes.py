@@ -13,7 +13,7 @@ from ray._raylet import node_labels_match_selector
 import coe
 from coe.cluster import node_notes
 from coe.cluster.labels import ACCELERATOR_LABEL, NODE_TYPE_LABEL
-from coe.cluster.nodes import HEAD, Matching, is_selected, living
+from coe.cluster.nodes import HEAD, Matching, is_selected, living, possible_offers
 from coe.deploy import service
 from coe.errors import InvalidInput
 from coe.serving.occupancy import reserved_cpus
@@ -66,6 +66,38 @@ def test_nodes_with_our_label_are_used_as_before() -> None:
     found = Matching(PLAN, living([*labelled, node("of-others", "T4")]))
     assert [found.selector(n.node_type) for n in PLAN.nodes] == [{NODE_TYPE_LABEL: n.node_type} for n in PLAN.nodes]
     assert not list(node_notes.assumptions(found))
+
+
+@pytest.mark.parametrize("cpus", [0, 1, 2, 3, 8])
+def test_an_unlabeled_head_of_any_size_is_the_node_that_was_added_for_the_router(cpus):
+    plan = plan_on({"c7i.xlarge": 1, "c6a.large": 1}, router="c6a.large")
+    offers = (plan.offers[0], plan.offers[1].model_copy(update={"for_routers": True}))
+    nodes = living([node("head", cpus=cpus), node("worker")])
+
+    found = Matching(plan.model_copy(update={"offers": offers}), nodes, coe.machines(["aws/c7i.large"]).offers[:1])
+
+    assert found.nodes == {"c6a.large": [nodes[0]], "c7i.xlarge": [nodes[1]]}
+    assert possible_offers(nodes[0], offers, "c6a.large") == [offers[1]]
+
+
+@pytest.mark.parametrize(
+    ("gpu", "cpus", "smaller", "larger"),
+    [("", 3, "c7i.large", "c7i.xlarge"), ("T4", 6, "g4dn.xlarge", "g4dn.12xlarge")],
+)
+def test_a_node_between_two_types_is_a_pod_of_the_larger_unless_the_plan_needs_the_smaller(gpu, cpus, smaller, larger):
+    """Release 0.10.0 took it for the smaller type, so its plans must still find their nodes."""
+    nodes = living([node("head", "L4"), node("worker", gpu, cpus=cpus)])
+    offers = coe.machines([f"aws/{smaller}", f"aws/{larger}"]).offers[:2]
+
+    for planned in (smaller, larger):
+        assert Matching(plan_on({"g6.xlarge": 1, planned: 1}, "g6.xlarge"), nodes, offers).nodes[planned] == [nodes[1]]
+    assert [offer.node_type for offer in possible_offers(nodes[1], offers)] == [larger]
+
+
+def test_a_node_that_could_be_a_pod_of_several_types_is_the_one_that_it_fills():
+    offers = coe.machines(["aws/c7i.large", "aws/c7i.xlarge", "aws/c7i.2xlarge"]).offers[:3]
+
+    assert possible_offers(*living([node("worker", cpus=3)]), offers) == [offers[0]]
 
 
 def test_instance_types_with_the_same_gpu_are_told_apart_or_not_used() -> None:
