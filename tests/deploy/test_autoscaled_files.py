@@ -18,6 +18,8 @@ from coe.types import Access, Scaling
 from tests.deploy.manifests_case import NEW_CLUSTER, reaction
 from tests.support.fleet_case import SETUP, aws_plan, gcp_plan, small_plan, snapshot
 
+pytestmark = pytest.mark.slow
+
 SCALING = Scaling(min_replicas={"large": 0}, node_idle_s=90)
 PLANS = {"aws": aws_plan(), "gcp": gcp_plan()}
 

@@ -32,6 +32,8 @@ from coe.methods.gates import Gate, save
 from coe.types import Access, Cascade, Plan, Tier
 from tests.support.fleet_case import ROOT, SETUP, aws_plan, gcp_plan, small_plan, snapshot
 
+pytestmark = pytest.mark.slow
+
 ACCESS = Access(tokens=f"{FOLDER}/tokens.yaml")
 OF_THIS_MACHINE = {"Dockerfile", "requirements.txt", "coe", "wheels", HEAD_UNIT, WORKER_UNIT}
 """Files that name versions, folders and users of the machine that writes them."""
@@ -131,7 +133,6 @@ def test_rays_schema_is_asked(spoil: Callable[[dict[str, Any]], object], message
 # --- gRPC ---------------------------------------------------------------------------------------------------------------
 
 
-@pytest.mark.slow
 @pytest.mark.parametrize("name", EXAMPLES)
 def test_a_second_port_changes_every_file_that_lists_ports(
     name: str, tmp_path: Path, golden: Callable[[str, str], None]
@@ -173,7 +174,6 @@ def test_a_port_that_ray_takes_on_the_head_is_refused(taken: int) -> None:
 # --- Folders ----------------------------------------------------------------------------------------------------------
 
 
-@pytest.mark.slow
 def test_a_file_of_another_plan_goes_and_one_of_yours_stays(tmp_path: Path) -> None:
     build(aws_plan(), tmp_path)
     (tmp_path / "notes.txt").write_text("mine")
@@ -233,7 +233,6 @@ def saved_gate(folder: Path, name: str, monkeypatch: pytest.MonkeyPatch) -> str:
     return save(name, Gate(("max_prob",), np.zeros(1), np.ones(1), ((np.ones((1, 1)), np.zeros(1)),)))
 
 
-@pytest.mark.slow
 def test_gates_are_copied_where_the_service_looks_for_them(tmp_path: Path, monkeypatch: pytest.MonkeyPatch) -> None:
     pytest.importorskip("torch", reason="needs torch's version")
     plan = gated(saved_gate(tmp_path, "gates/one.safetensors", monkeypatch))
@@ -257,7 +256,6 @@ def test_a_gate_beside_the_pool_is_found_from_anywhere(tmp_path: Path, monkeypat
         gate_paths(gated(rule))
 
 
-@pytest.mark.slow
 def test_a_gate_that_has_changed_or_cannot_travel_is_refused(tmp_path: Path, monkeypatch: pytest.MonkeyPatch) -> None:
     pytest.importorskip("torch", reason="needs torch's version")
     rule = saved_gate(tmp_path, "one.safetensors", monkeypatch)
@@ -274,7 +272,6 @@ def test_a_gate_that_has_changed_or_cannot_travel_is_refused(tmp_path: Path, mon
 # --- As it is on this machine -------------------------------------------------------------------------------------------
 
 
-@pytest.mark.slow
 def test_images_are_named(tmp_path: Path) -> None:
     config = serve_config(aws_plan(), ledger_dir=None)
     notes = write_folder(aws_plan(), config, tmp_path, setup_here())

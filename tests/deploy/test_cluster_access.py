@@ -18,6 +18,8 @@ from coe.types import Plan
 from tests.deploy.manifests_case import SERVE
 from tests.support.fleet_case import SETUP, aws_plan, gcp_plan
 
+pytestmark = pytest.mark.slow
+
 PLANS = {"aws": aws_plan(), "gcp": gcp_plan()}
 TOKEN = "~/.ray/auth_token"
 
@@ -72,7 +74,6 @@ def test_on_aws_only_you_reach_the_head_and_it_changes_only_its_own_machines() -
         assert data == {"ImageId": {"Ref": "Image"}, "SecurityGroupIds": [{"Fn::GetAtt": ["Inside", "GroupId"]}]}
 
 
-@pytest.mark.slow
 def test_rays_launcher_starts_machines_with_these_rights_and_makes_none_itself(
     tmp_path: Path, monkeypatch: pytest.MonkeyPatch
 ) -> None:

@@ -63,6 +63,8 @@ from tests.support.fleet_case import (
     torch_pool,
 )
 
+pytestmark = pytest.mark.slow
+
 IMAGE = ("Dockerfile", "requirements.txt", HEAD_UNIT, WORKER_UNIT)
 
 
@@ -325,7 +327,6 @@ def test_the_service_config_in_the_ray_service_reaches_pods() -> None:
     assert SERVE["http_options"]["host"] == "127.0.0.1"
 
 
-@pytest.mark.slow
 def test_every_file_fits_the_schema_of_ray_or_kubernetes() -> None:
     for plan in PLANS.values():
         check_launcher(yaml.safe_load(to_blocks(launcher(plan, SETUP))))
@@ -566,7 +567,6 @@ def test_gates_of_a_cascade_with_and_without_digests() -> None:
     assert gate_digests(aws_plan()) == ()
 
 
-@pytest.mark.slow
 @given(st.lists(st.from_regex(r"[A-Za-z0-9][A-Za-z0-9_.+\-/]{0,80}", fullmatch=True), unique=True, max_size=8))
 def test_slugs_are_different_names_that_kubernetes_and_google_take(names: list[str]) -> None:
     found = slugs(names)
@@ -574,7 +574,6 @@ def test_slugs_are_different_names_that_kubernetes_and_google_take(names: list[s
     assert all(re.fullmatch(r"[a-z]([-a-z0-9]*[a-z0-9])?", name) and len(name) <= 63 for name in found)
 
 
-@pytest.mark.slow
 @given(st.from_regex(r"[A-Za-z0-9][A-Za-z0-9_.+\-/]{0,99}", fullmatch=True))
 def test_any_name_of_a_plan_makes_a_name_of_a_cluster(name: str) -> None:
     found = cluster_name(aws_plan(name=name))

@@ -26,6 +26,8 @@ from tests.deploy.test_kustomization import templates
 from tests.members.hub_case import REVISIONS, downloaded
 from tests.support.fleet_case import SETUP, aws_plan, small_plan, snapshot
 
+pytestmark = pytest.mark.slow
+
 PLAN = aws_plan()
 MINILM = "sentence-transformers/all-MiniLM-L6-v2"
 

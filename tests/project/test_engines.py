@@ -352,6 +352,7 @@ def test_cluster_files_name_an_api_key_without_holding_it(tmp_path, monkeypatch)
     )
 
 
+@pytest.mark.slow
 def test_a_server_for_gpus_is_not_advised_on_a_machine_without_one(tmp_path, monkeypatch):
     project = on_gpus(tmp_path, cascade=["large"])
     monkeypatch.setattr(local_start.local_hardware, "visible_gpus", list)

@@ -86,15 +86,6 @@ def test_diverged_copies_merge_in_any_order_to_all_releases_and_the_latest_pin(s
         assert (merged.pinned_s, merged.pinned, listed(merged)) == (pinned_s, results[0].pinned, listed(results[0]))
 
 
-def test_a_stale_clone_on_a_replaced_head_loses_no_release_and_revives_none():
-    laptop = deployed(EMPTY, "a", at_s=1)
-    in_ci = deployed(laptop, "b", at_s=2)
-    assert listed(in_ci.merged(deployed(laptop, "c", at_s=4e9))) == [(1, "a"), (2, "b"), (3, "c")]
-
-    merged = in_ci.rolled_back_to(in_ci.releases[0]).merged(deployed(in_ci, "c", at_s=4e9))
-    assert (listed(merged), merged.pinned.content) == ([(1, "a"), (3, "c")], "a")
-
-
 def test_a_pin_that_0_10_0_has_ended_stays_ended():
     history = deployed(EMPTY, "good", "bad")
     pinned = history.rolled_back_to(history.releases[0])

@@ -298,8 +298,10 @@ def test_prices_filters_and_sorts(command, options, names):
 
 
 # --- Simulation -------------------------------------------------------------------------------------------------------
+# Numba takes seconds to compile the engine that sheds load, and no fast test needs that.
 
 
+@pytest.mark.slow
 def test_simulate_replays_a_scaled_trace(command):
     Path("trace.csv").write_text("t_ms\n" + "".join(f"{500 * row}\n" for row in range(100)))
     replay = f"{SIMULATE} --trace trace.csv --time-column t_ms --time-unit ms --scale 10"
@@ -308,6 +310,7 @@ def test_simulate_replays_a_scaled_trace(command):
     assert "40 queries in 2 s" in command(f"{replay} --duration 2")
 
 
+@pytest.mark.slow
 def test_bursts_raise_the_simulated_latency(command):
     def p99_s(options):
         output = command(f"{SIMULATE} --duration 30 --replications 2 {options}")
@@ -316,6 +319,7 @@ def test_bursts_raise_the_simulated_latency(command):
     assert p99_s("--arrivals bursty --burstiness 5") > 1.2 * p99_s("--arrivals poisson")
 
 
+@pytest.mark.slow
 def test_on_off_arrivals_have_silent_periods(command):
     command(f"{SIMULATE} --arrivals on-off --on 1 --off 3 --rate 20 --duration 200 --ledger simulated.jsonl")
 
@@ -325,6 +329,7 @@ def test_on_off_arrivals_have_silent_periods(command):
     assert gaps_s[gaps_s > 0.2].sum() / 200 == pytest.approx(0.75, abs=0.1)
 
 
+@pytest.mark.slow
 def test_diurnal_arrivals_follow_a_sine_wave(command):
     command(f"{SIMULATE} --arrivals diurnal --period 100 --swing 1 --duration 100 --ledger simulated.jsonl")
 
@@ -333,6 +338,7 @@ def test_diurnal_arrivals_follow_a_sine_wave(command):
     assert np.mean(arrival_s < 50) == pytest.approx(0.5 + 1 / np.pi, abs=0.02)
 
 
+@pytest.mark.slow
 def test_a_trace_selects_the_items_to_replay(command):
     table = coe.read("predictions.npz").split("certification")
     first_tier = table.only(["rule-b"])
@@ -351,6 +357,7 @@ def test_a_trace_selects_the_items_to_replay(command):
     assert "1 requests name items that are not in the split" in command(replay, exit_code=2)
 
 
+@pytest.mark.slow
 def test_the_warm_up_is_excluded_from_the_figures(command):
     (whole,) = json.loads(command(f"{SIMULATE} --duration 20 --format json"))
     (warm,) = json.loads(command(f"{SIMULATE} --duration 20 --warm-up 10 --format json"))
@@ -358,11 +365,13 @@ def test_the_warm_up_is_excluded_from_the_figures(command):
     assert warm["queries"] == pytest.approx(whole["queries"] / 2, rel=0.15)
 
 
+@pytest.mark.slow
 def test_the_engine_can_be_chosen(command):
     assert "engine: the router's own code" in command(f"{SIMULATE} --duration 1 --engine router")
     assert "engine: compiled" in command(f"{SIMULATE} --duration 1 --engine compiled")
 
 
+@pytest.mark.slow
 def test_a_simulation_matches_its_own_ledger(command):
     command(f"{SIMULATE} --duration 10 --ledger simulated.jsonl")
 
@@ -373,6 +382,7 @@ def test_a_simulation_matches_its_own_ledger(command):
     assert {float(difference) for difference in differences} == {0.0}
 
 
+@pytest.mark.slow
 def test_a_simulation_is_compared_with_the_stored_ledger(command):
     output = command(f"{SIMULATE} --duration 10 --compare ledger")
 
@@ -387,6 +397,7 @@ def test_parallel_replications_give_the_same_figures(command):
     assert command(f"{line} --parallel") == command(line)
 
 
+@pytest.mark.slow
 def test_the_simulation_gate_fails_under_overload(command):
     overload = f"{SIMULATE} --rate 20000 --duration 2"
 

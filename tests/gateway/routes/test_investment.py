@@ -23,6 +23,8 @@ from coe.report.views.text import in_text
 from coe.types import MISSING_VOTE
 from tests.gateway.routes.route_case import NUMBER, only, route, with_system
 
+pytestmark = pytest.mark.slow
+
 THREE = ["mini", "llama", "flash"]
 
 
@@ -199,7 +201,6 @@ def test_task_with_a_proof_in_sight_compares_every_request_and_repays_its_loan()
     assert traffic.progress.loan_usd == 0
 
 
-@pytest.mark.slow
 def test_loan_is_capped_and_leaves_the_advance_to_other_tasks():
     """The rate of worse replies creeps up, so that the proof stays in sight and never arrives."""
     traffic = Traffic(cheap_usd=0.3)
@@ -241,7 +242,6 @@ def test_proof_from_an_earlier_release_gets_a_loan_although_the_advance_is_spent
     assert traffic.statuses == ["saving"]
 
 
-@pytest.mark.slow
 def test_route_rarely_proves_an_ensemble_that_breaks_the_guarantee():
     rng = np.random.default_rng(0)
     assert route_saves_after(0.01, 1_000, rng, allowed=0.1) is not None

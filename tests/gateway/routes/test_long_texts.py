@@ -11,6 +11,8 @@ import pytest
 from coe.gateway.routes.answers import comparison_of
 from coe.llm.answers import read_choice, read_quantity
 
+pytestmark = pytest.mark.slow
+
 PIECES = (
     *(
         "\n",

@@ -16,6 +16,8 @@ from coe.gateway.routes.logs import read_log
 from coe.gateway.routes.proof import Judgement
 from coe.types import TokenPrice
 
+pytestmark = pytest.mark.slow
+
 PRICES = {
     "dear": TokenPrice(usd_per_million_prompt_tokens=2.5, usd_per_million_completion_tokens=10),
     "mini": TokenPrice(usd_per_million_prompt_tokens=0.15, usd_per_million_completion_tokens=0.6),
@@ -50,7 +52,6 @@ def answered(survey: Survey, differs: Callable[[int], bool]) -> list[Any]:
 # --- The verdict ---
 
 
-@pytest.mark.slow
 def test_facts_in_a_log_are_judged_for_one_request_in_five() -> None:
     """The task has a judge of its own: a person at the terminal."""
     form = {"ask": ["mini", "llama"], "else": "dear", "worse": "at most 5%"}
@@ -72,7 +73,6 @@ def test_facts_in_a_log_are_judged_for_one_request_in_five() -> None:
     assert survey.check(replies).sentence.startswith("Keep using gpt-4o alone: ")
 
 
-@pytest.mark.slow
 def test_the_answer_is_dollars_per_month() -> None:
     survey = Survey(ROUTE, read_log(log(1_500)), PRICES)
     assert str(survey) == (
@@ -97,7 +97,6 @@ def test_what_is_not_proved_is_not_promised() -> None:
     )
 
 
-@pytest.mark.slow
 def test_cheap_models_that_agree_on_other_answers_are_refused_unless_a_judge_likes_them() -> None:
     survey = Survey(ROUTE, read_log(log(600)), PRICES)
     replies = answered(survey, lambda n: n % 10 == 0)
@@ -106,7 +105,6 @@ def test_cheap_models_that_agree_on_other_answers_are_refused_unless_a_judge_lik
     assert judged.month.saved == pytest.approx(0.89, abs=0.01)
 
 
-@pytest.mark.slow
 @pytest.mark.parametrize(
     "changed",
     [{"usage": None}, {"usage": {"total_tokens": 15}}, {"usage": {"prompt_tokens": "many"}}, {"service_tier": "flex"}],
@@ -120,7 +118,6 @@ def test_where_a_price_is_unknown_nothing_is_promised(changed: dict[str, Any]) -
     )
 
 
-@pytest.mark.slow
 def test_a_few_calls_without_tokens_change_no_verdict() -> None:
     """A logged stream has none unless its client asks for them."""
     entries = log(1_000)
@@ -137,7 +134,6 @@ def test_a_few_calls_without_tokens_change_no_verdict() -> None:
     )
 
 
-@pytest.mark.slow
 def test_many_calls_without_tokens_are_left_out_and_counted() -> None:
     entries = log(600) + log(400, "Write a poem.")
     for entry in entries[600:900]:
@@ -172,7 +168,6 @@ def test_a_logged_reply_that_was_cut_off_is_compared_with_nothing() -> None:
     assert survey.check(answered(survey, lambda _: False)).month.saved == pytest.approx(0.89, abs=0.01)
 
 
-@pytest.mark.slow
 def test_a_server_of_ones_own_costs_its_hours() -> None:
     own = {name: price for name, price in PRICES.items() if name != "llama"}
     survey = Survey(ROUTE, read_log(log(600)), own, {"llama": 0.80})

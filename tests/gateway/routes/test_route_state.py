@@ -29,6 +29,8 @@ from coe.gateway.routes.transitions import Change
 from coe.types import ABSTAINED, MISSING_VOTE, Tier, TokenPrice
 from tests.gateway.routes.route_case import MODELS, NUMBER, only, route, said, with_system
 
+pytestmark = pytest.mark.slow
+
 
 def serve(
     state: RouteState,
@@ -68,7 +70,6 @@ def only_status(state: RouteState) -> str:
 # --- Going over and back ---
 
 
-@pytest.mark.slow
 def test_task_saves_once_proved_and_alarms_when_the_guarantee_breaks() -> None:
     state = RouteState(route())
     (over,) = serve(state, 2_000, worse=0.004)
@@ -115,7 +116,6 @@ def test_unprofitable_task_stays_with_the_expensive_model() -> None:
     assert state.routing_for(NUMBER, 0.0, 0.06).action == "forward"
 
 
-@pytest.mark.slow
 @pytest.mark.parametrize("usd", [0.1, None], ids=["known prices", "prices no longer known"])
 def test_task_returns_to_shadow_mode_when_it_stops_saving(usd: float | None) -> None:
     """The cheap models stay accurate but rarely agree, so every request costs more than the expensive model alone."""
@@ -180,7 +180,6 @@ def test_guarantee_is_weaker_per_conversation_than_per_call() -> None:
     assert state.worse_conversations(task) == pytest.approx(1 - 0.98**10)
 
 
-@pytest.mark.slow
 def test_task_without_prices_does_not_save() -> None:
     """Watching costs money as well, so it ends; after a restart prices may be known."""
     state = RouteState(route(usd_per_day=1_000))
@@ -380,7 +379,6 @@ def test_system_prompts_get_separate_proofs_unless_they_never_repeat() -> None:
     assert len(state.proofs) == MAX_TASKS // 2
 
 
-@pytest.mark.slow
 @settings(max_examples=10)
 @given(st.integers(1, 1_500))
 def test_state_survives_a_restart(requests: int) -> None:
@@ -433,7 +431,6 @@ def test_judgment_from_before_a_restart_does_not_count_for_the_new_proof():
     assert only(state).tallies[0].worse == 1
 
 
-@pytest.mark.slow
 def test_evidence_is_kept_when_the_guarantee_changes() -> None:
     """It saves on under a weaker promise, and under a stronger one as soon as that is proved."""
     state = RouteState(route())

@@ -21,6 +21,8 @@ from coe.gateway.routes.transitions import Change
 from coe.report.views.text import in_text
 from tests.gateway.routes.route_case import MODELS, said
 
+pytestmark = pytest.mark.slow
+
 STORY = "Once upon a time there was a king who loved the sea. " * 3
 WORDS = ("great", "awful", "slow", "kind")
 
@@ -81,7 +83,6 @@ def test_short_replies_are_compared_for_any_prompt(prompt: str, reply: Callable[
     assert [proof.status for proof in state.proofs.values() if proof.seen > 1] == ["saving"]
 
 
-@pytest.mark.slow
 @pytest.mark.parametrize("system", ["", "You are a helpful assistant."])
 @pytest.mark.parametrize("answers", [None, ["positive", "negative"]])
 def test_label_task_does_not_delay_or_bill_a_chat_task(system: str, answers: Any) -> None:
@@ -262,7 +263,6 @@ def stream(state: RouteState, requests: int, cheap: str, seconds: tuple[float, .
     return changes
 
 
-@pytest.mark.slow
 def test_stopped_task_resumes_after_a_good_sample() -> None:
     state = state_of()
     assert stream(state, 400, "7") == ["saving"]
