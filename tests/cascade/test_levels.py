@@ -5,9 +5,11 @@ from types import SimpleNamespace
 import pytest
 
 import coe
+from coe.cascade import certify
 from coe.cascade.candidates import MAX_CANDIDATES
 from coe.cascade.certify import certify_all, fallback_procedure, initial_levels
 from coe.errors import InvalidInput
+from coe.types.seen import part_of_delta
 from tests.support import factories
 
 
@@ -89,3 +91,16 @@ def test_a_front_for_a_budget_has_no_limit_to_certify():
 
     with pytest.raises(InvalidInput, match="budget"):
         coe.certify(written_front(table, [0.9]).model_copy(update={"is_for_budget": True}), table)
+
+
+@pytest.mark.parametrize(("path_share", "level"), [(None, 0.25), (0.9, 0.9)])
+def test_the_missing_labels_are_those_of_the_test_with_the_best_chance(monkeypatch, path_share, level):
+    table = factories.table(n=400, members=("small", "large"))
+    front = written_front(table, [0.02, 0.01])
+    changes = {"candidates": front.candidates[:1], "path": front.candidates[1:], "path_share": path_share}
+    front = front.model_copy(update=changes | {"epsilon": 0.04})
+    monkeypatch.setattr(certify, "additional_labels", lambda outcome, *_: round(1e6 * outcome.level))
+
+    (alone,) = certify_all(front, table)
+
+    assert alone.compared.new_labels == pytest.approx(1e6 * level * front.delta * part_of_delta(1), abs=1)

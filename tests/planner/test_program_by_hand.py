@@ -182,3 +182,24 @@ def test_a_demand_below_the_solvers_tolerance_is_still_assigned():
     solution = cheapest(column(fee_usd_per_item=1e-6), demand_per_s=1e-12)
 
     assert solution.flows_per_s[0] == pytest.approx((1e-12,), rel=1e-6, abs=0)
+
+
+def test_the_bound_is_the_solvers_if_it_stops_before_a_proof(monkeypatch):
+    minimize = milp.LinearModel.minimize
+
+    def stop_early(*arguments):
+        return SimpleNamespace(**minimize(*arguments) | {"mip_dual_bound": 3.5, "status": 1})
+
+    monkeypatch.setattr(milp.LinearModel, "minimize", stop_early)
+    solution = cheapest(column())
+
+    assert (solution.usd_per_hour, solution.bound_usd_per_hour, solution.proved) == pytest.approx((4, 3.5, False))
+
+
+def test_an_unused_column_or_node_type_frees_no_later_one_from_its_constraints():
+    unused = column(L4.model_copy(update={"usd_per_hour": 99.0}))
+    with_hosted = cheapest(hosted(1.0), column(), demand_per_s=10.0, survive_node_loss=True)
+    shares = column(), column(per_s=(4.0,), share=0.5), column(per_s=(14.0,), member="other", share=0.5)
+
+    assert 0 in with_hosted.replicas or with_hosted.replicas[1] == 2
+    assert cheapest(unused, *shares, demand_per_s=14.0, has_one_share=True).usd_per_hour == pytest.approx(3)

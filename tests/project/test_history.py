@@ -205,3 +205,16 @@ def test_a_pin_of_0_9_0_stays_on_its_release_when_another_follows():
 
     assert deployed(old, "c").pinned.content == "b"
     assert old.merged(deployed(EMPTY, "c", at_s=4e9)).pinned.content == "b"
+
+
+def test_models_that_a_kept_release_also_has_bring_back_nothing_after_a_reload():
+    history = deployed(EMPTY, "first").with_release(release_of("rescaled", "first"), served="")
+    history = History.model_validate_json(history.rolled_back_to(history.releases[0]).model_dump_json())
+
+    assert history.find_undone(release_of("other", b"first".decode())) is None
+
+
+def test_a_change_on_a_slow_clock_is_only_just_newer():
+    history = EMPTY.model_copy(update={"changed_s": 4e9})
+
+    assert 0 < history.changed().changed_s - history.changed_s < 0.01

@@ -91,3 +91,13 @@ def test_a_call_of_unknown_price_without_any_item_has_no_unit_price():
 
     line = lines["tier 2: fees of large + 1 requests of unknown price"]
     assert (line.quantity, line.unit_price_usd, line.usd) == (0, 0, 0)
+
+
+@pytest.mark.parametrize("lacks", ["price", "number"])
+def test_servers_are_billed_only_if_they_have_a_price_and_a_number(lacks):
+    plan, without = with_hosted_large(3), with_hosted_large()
+    changes = {"apis": without.apis} if lacks == "price" else {"placements": without.placements}
+
+    bill, _, _ = bill_of(plan.model_copy(update=changes), call(10, 0.015))
+
+    assert (bill.idle_servers, bill.usd) == ((), pytest.approx(0.003 + 0.015))

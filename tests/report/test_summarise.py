@@ -4,6 +4,7 @@ from __future__ import annotations
 
 from dataclasses import replace
 from typing import Any
+from unittest import mock
 
 import numpy as np
 import pytest
@@ -478,3 +479,16 @@ def test_a_report_counts_the_bytes_that_crossed_a_link():
     assert result.transfer.crossed_bytes == pytest.approx(3000)
     assert any("3 kB" in sentence for sentence in result.verdict)
     assert report().transfer is None
+
+
+@pytest.mark.parametrize(
+    ("is_bench", "slo_s", "may_shrink"), [(False, 0.5, True), (False, 0.2, False), (True, 0.5, False)]
+)
+def test_a_smaller_plan_is_proposed_only_for_live_traffic_that_met_its_slo(is_bench, slo_s, may_shrink):
+    plan = case.plan()
+    plan = plan.model_copy(update={"workload": plan.workload.model_copy(update={"latency_s": slo_s})})
+
+    with mock.patch("coe.report.summarise.verdict", return_value=("A verdict.",)) as verdict:
+        summarise(plan, case.records(), bench=case.bench() if is_bench else None)
+
+    assert verdict.call_args.kwargs == {"may_shrink": may_shrink}

@@ -115,13 +115,14 @@ def test_a_voter_that_is_down_gets_few_calls_of_one_item():
     assert set(sizes[4:]) == {1}
 
 
-def test_the_demand_of_a_voter_that_is_down_is_counted_like_that_of_the_others():
+@pytest.mark.parametrize("name", ["unanimous", "staged"])
+def test_the_demand_of_a_voter_that_is_down_is_counted_like_that_of_the_others(name):
     demand = mock.Mock(spec=DemandMeter)
-    service = service_of(UNANIMOUS, outages_of(UNANIMOUS).values(), demand=demand)
-    send(service, {0: {"small": fails}}, queries=60)
+    service = service_of(CASCADES[name], outages_of(CASCADES[name]).values(), demand=demand)
+    send(service, {0: {"middle": fails}}, queries=60)
 
     requested = Counter(call.args[0] for call in demand.on_votes_requested.call_args_list)
-    assert [requested[voter] for voter in VOTERS] == [60, 60, 60]
+    assert requested["middle"] == max(requested[voter] for voter in VOTERS) == 60
 
 
 def test_a_lost_connection_to_the_only_replica_is_an_outage_at_once():

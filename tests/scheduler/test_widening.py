@@ -92,3 +92,15 @@ def test_a_plan_names_a_single_model_only_if_that_costs_less(rate_per_s, max_los
     single = plan.unproven or plan.baseline
     assert (single.cost.usd_per_hour_allocation < plan.cost.usd_per_hour_allocation) == is_named
     assert ("SINGLE MODEL" in plan.solver.message) == is_named
+
+
+@pytest.mark.parametrize(("usd_per_hour", "is_covered"), [(9.0, True), (10.0, False), (15.0, False)])
+def test_voters_cover_each_other_only_if_that_costs_less_than_spare_replicas(monkeypatch, usd_per_hour, is_covered):
+    best = SimpleNamespace(total_usd_per_hour=usd_per_hour)
+    monkeypatch.setattr(scheduler, "covering_requests", lambda request: [request])
+    monkeypatch.setattr(scheduler, "_peak_fleet", lambda request: (request, best, None))
+    monkeypatch.setattr(scheduler, "_complete_plan", lambda *_: "covered")
+    monkeypatch.setattr(scheduler, "with_outages", lambda plan, _: plan)
+    monkeypatch.setattr(scheduler, "survives_loss_of_covered_voters", bool)
+
+    assert scheduler._covered_plan(REQUEST, 10.0) == ("covered" if is_covered else None)

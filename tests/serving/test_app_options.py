@@ -2,7 +2,7 @@
 
 import pytest
 
-from coe.cluster.nodes import HEAD
+from coe.cluster.nodes import HEAD, AnyNode, Matching
 from coe.serving import app
 from coe.serving.app import CascadeArgs, build
 from coe.types import Scaling
@@ -54,3 +54,15 @@ def test_a_router_expects_peers_if_a_second_one_may_start(max_routers, has_peers
 
 def test_a_replica_at_the_routers_site_accepts_the_least_batches():
     assert deployments(planned())["small"].max_ongoing_requests == app.MEMBER_QUEUE
+
+
+@pytest.mark.parametrize("is_bound", [False, True])
+@pytest.mark.parametrize("is_on_cluster", [False, True])
+def test_only_a_bound_cascade_on_a_developers_machine_leaves_its_cpus_free(is_bound, is_on_cluster):
+    plan = planned()
+    places = Matching(plan, ()) if is_on_cluster else AnyNode()
+    builder = app._ApplicationBuilder(CascadeArgs(plan=plan), places, None, "", is_bound, "")
+
+    options = builder._actor_options("router", {"num_cpus": 1})
+
+    assert options == {"num_cpus": 0 if is_bound and not is_on_cluster else 1}

@@ -3,6 +3,7 @@
 import asyncio
 import threading
 from types import SimpleNamespace
+from unittest import mock
 
 import numpy as np
 import pytest
@@ -131,6 +132,15 @@ def test_the_alerts_of_the_device_and_of_each_model_reach_the_routers(start, mon
     monkeypatch.setattr(member, "check_outputs", lambda *_: "Other outputs.")
 
     assert asyncio.run(start().self_check_alerts()) == {DEVICE: "Another GPU.", "m": "Other outputs."}
+
+
+def test_an_alert_while_a_model_loads_is_logged_and_kept(start, monkeypatch):
+    load = member.loaded
+    monkeypatch.setattr(member, "loaded", lambda *arguments: arguments[-1]("Smaller batches.") or load(*arguments))
+    monkeypatch.setattr(member, "log", log := mock.Mock())
+
+    assert asyncio.run(start().self_check_alerts()) == {"m": "Smaller batches."}
+    assert log.warning.call_args.args[1] == "Smaller batches."
 
 
 @pytest.mark.parametrize("is_encrypted", [False, True])
