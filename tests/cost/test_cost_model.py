@@ -6,7 +6,7 @@ import pytest
 
 from coe.cost.capacity import fits
 from coe.cost.machines import offers
-from coe.cost.model import price_factor, unit_costs, usage_line, usd_per_item
+from coe.cost.model import monthly_usd, price_factor, unit_costs, usage_line, usd_per_item
 from coe.errors import InvalidInput
 from coe.types import Prices, Profiles
 from tests.support import factories
@@ -107,3 +107,8 @@ def test_a_smaller_batch_counts_only_where_the_loads_batch_may_not_fit():
 
     assert costs(Prices(offers=(T4,)), batch=16, timings=timings) == pytest.approx(0.001 * 9 / 16)
     assert costs(Prices(offers=(T4,)), batch=16, timings=sized) == pytest.approx(0.001 * 0.06 / 4)
+
+
+def test_a_month_has_730_hours_of_rent_and_of_mistakes():
+    assert monthly_usd(2.0, 5.0, None) == 1460
+    assert monthly_usd(2.0, 5.0, 0.001) == pytest.approx(1460 + 730 * 18)

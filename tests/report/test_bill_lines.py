@@ -101,3 +101,11 @@ def test_servers_are_billed_only_if_they_have_a_price_and_a_number(lacks):
     bill, _, _ = bill_of(plan.model_copy(update=changes), call(10, 0.015))
 
     assert (bill.idle_servers, bill.usd) == ((), pytest.approx(0.003 + 0.015))
+
+
+def test_only_a_models_own_calls_pay_for_its_servers():
+    of_small = call(10, 0.02)._replace(tier=0, member="small", node_type="t4-node")
+
+    _, lines, _ = bill_of(with_hosted_large(3), call(10, 0.015), of_small)
+
+    assert lines["idle: servers of large"].usd == pytest.approx(3 * 10 * 0.002 - 0.015)

@@ -464,6 +464,7 @@ def test_a_shift_alert_belongs_to_a_report_unless_it_fired_well_after_its_period
     result = summarised(case.plan(), gathered, bench=case.bench())
 
     assert any("more escalations" in sentence for sentence in result.verdict) == is_shown
+    assert result.served.unaccounted == 0
     assert result.shift == (None if after_s == 61 else status)
 
 

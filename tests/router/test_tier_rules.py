@@ -10,7 +10,7 @@ import pytest
 
 from coe.cascade.evaluate import route
 from coe.router import admission
-from coe.router.queries import Overloaded
+from coe.router.queries import Overloaded, Query
 from coe.router.voting import TierRule
 from coe.types import Cascade, Tier
 from tests.support.core_case import CASCADE, TABLE, Service, placement
@@ -195,3 +195,16 @@ def test_a_deadline_is_the_clients_fault_only_if_it_is_below_the_slo_and_nothing
     asyncio.run(expire())
 
     assert query.cause.code == cause
+
+
+def test_a_batch_of_audits_returns_without_an_error_and_frees_its_slot():
+    service = Service(ALONE)
+    (tier,) = service.core.tiers
+
+    async def audit():
+        query = Query("audit", np.zeros(1, np.float32), 0.0, 0.0, asyncio.get_running_loop().create_future(), math.inf)
+        await tier.audit([query])
+        return query.result.result()
+
+    assert service.during(audit()).answer == TABLE.outputs(("large",)).answers[0, 0]
+    assert tier.has_spare_capacity

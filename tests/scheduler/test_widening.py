@@ -104,3 +104,11 @@ def test_voters_cover_each_other_only_if_that_costs_less_than_spare_replicas(mon
     monkeypatch.setattr(scheduler, "survives_loss_of_covered_voters", bool)
 
     assert scheduler._covered_plan(REQUEST, 10.0) == ("covered" if is_covered else None)
+
+
+@pytest.mark.parametrize("has_reasons", [False, True])
+def test_a_cascade_gets_a_profile_for_the_shift_alert_and_its_reasons_only_on_request(has_reasons):
+    plan = scheduler.schedule(replace(REQUEST, has_reasons=has_reasons, has_details=False))
+
+    assert plan.answer_profile is not None
+    assert bool(plan.saving_steps) == has_reasons

@@ -66,3 +66,21 @@ def test_only_a_bound_cascade_on_a_developers_machine_leaves_its_cpus_free(is_bo
     options = builder._actor_options("router", {"num_cpus": 1})
 
     assert options == {"num_cpus": 0 if is_bound and not is_on_cluster else 1}
+
+
+def test_the_largest_share_starts_first_and_only_models_on_nodes_get_frequent_health_checks():
+    plan = planned()
+    shares = {"middle": 0.25, "other": 0.5, "small": 0.125, "large": 0.0}
+    placements = tuple(p.model_copy(update={"share": shares[p.member], "memory_share": None}) for p in plan.placements)
+
+    _, *models = deployments(plan.model_copy(update={"placements": placements})).items()
+
+    is_checked = {name: model._deployment_config.health_check_period_s == app.HEALTH_CHECK_S for name, model in models}
+    assert list(is_checked.items()) == [("other", True), ("middle", True), ("small", True), ("large", False)]
+
+
+@pytest.mark.parametrize("logging", [None, {"log_level": "ERROR"}])
+def test_deployments_get_a_logging_configuration_only_if_one_is_given(logging):
+    router = app.application_on(CascadeArgs(plan=planned()), AnyNode(), logging)._bound_deployment
+
+    assert (router.logging_config or {}).get("log_level") == (logging and "ERROR")
