@@ -144,6 +144,15 @@ def test_diff_prints_enough_digits_to_tell_amounts_apart(factor):
         assert float(change.after[1:]) / float(change.before[1:]) == pytest.approx(factor, abs=(factor - 1) / 2)
 
 
+def test_diff_says_that_an_amount_is_unchanged():
+    plan = make_plan(rate_per_s=50)
+
+    text = format_diff(diff(plan, plan))
+
+    assert "a month (unchanged)" in text
+    assert "-> $" not in text
+
+
 def test_timeout_returns_the_incumbent_with_a_lower_bound() -> None:
     calls = iter([60.0] * 3)
     plan = place(
@@ -159,6 +168,22 @@ def test_timeout_returns_the_incumbent_with_a_lower_bound() -> None:
         remaining=lambda: next(calls, 0.0),
     )
     assert plan.solver.bound_usd_per_hour <= plan.solver.usd_per_hour
+
+
+@pytest.mark.slow
+def test_explanation_shows_costs_constraints_and_sources() -> None:
+    text = make_plan(table=factories.table(n=4000), reasons=True).explain(factories.profiles())
+    for part in (
+        "No placement of this cascade costs less on these instance types.",
+        "on 1 vCPU of a shared t4-node",
+        "large alone costs $",
+        "accuracy: NOT CERTIFIED",
+        "of 10 t4-node",
+        "the limit is 60%",
+        "a price list for tests (2026-11-01)",
+        "Profiles: measured 2026-11-01",
+    ):
+        assert part in text
 
 
 @pytest.mark.slow
