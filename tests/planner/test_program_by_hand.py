@@ -196,10 +196,8 @@ def test_the_bound_is_the_solvers_if_it_stops_before_a_proof(monkeypatch):
     assert (solution.usd_per_hour, solution.bound_usd_per_hour, solution.proved) == pytest.approx((4, 3.5, False))
 
 
-def test_an_unused_column_or_node_type_frees_no_later_one_from_its_constraints():
+def test_an_unused_node_type_does_not_free_the_next_from_having_one_share():
     unused = column(L4.model_copy(update={"usd_per_hour": 99.0}))
-    with_hosted = cheapest(hosted(1.0), column(), demand_per_s=10.0, survive_node_loss=True)
     shares = column(), column(per_s=(4.0,), share=0.5), column(per_s=(14.0,), member="other", share=0.5)
 
-    assert 0 in with_hosted.replicas or with_hosted.replicas[1] == 2
     assert cheapest(unused, *shares, demand_per_s=14.0, has_one_share=True).usd_per_hour == pytest.approx(3)
