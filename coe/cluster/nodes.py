@@ -343,7 +343,7 @@ class Matching:
             self._try_whole_machines(offers)
 
     def _try_whole_machines(self, offers: Sequence[Offer]) -> None:
-        """Take no node for a pod, if the plan then lacks fewer nodes. Up to release 0.10.0, none was."""
+        """Match every node as a whole machine instead of a pod, if the plan then lacks fewer nodes."""
         as_pods = self.possible_offers, self.nodes
         lacking = sum(self._lacking().values())
 

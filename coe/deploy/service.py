@@ -79,12 +79,15 @@ def offers_of_cluster(
 
     identified = _identified_nodes(nodes, named, machines)
     offers = (offers_by_label if by_label else declared_offers)(identified, machines, can_grow=can_grow)
-    if all(offer.for_routers for offer in offers):
-        unused = [node for node in nodes if node not in identified]
+    if not all(offer.for_routers for offer in offers):
+        return Prices(offers=tuple(offers))
+
+    if unused := [node for node in nodes if node not in identified]:
         problems = [_unknown_type(node, possible_offers(node, named), nodes, named) for node in unused]
-        no_workers = Problem("machines: cluster", "no node declares CPUs or GPUs", remedy="start a worker node")
-        raise InvalidInput(dict.fromkeys(problems or [no_workers]))
-    return Prices(offers=tuple(offers))
+        raise InvalidInput(dict.fromkeys(problems))
+
+    log.warning("no node declares CPUs or GPUs, so the plan assumes a worker of the head's type; start one to deploy")
+    return Prices(offers=tuple(offers_by_label(identified, machines, can_grow=can_grow)))
 
 
 def _with_label(node: Node, node_type: str) -> Node:

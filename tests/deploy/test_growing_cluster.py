@@ -98,3 +98,14 @@ def test_coe_up_gives_up_on_a_model_for_which_no_group_has_a_node(nodes, gives_u
     assert bool(pending.check()) == gives_up
     (note,) = notes
     assert f"(label {NODE_TYPE_LABEL}={LARGE}): the cluster cannot grow" in note
+
+
+def test_a_head_without_workers_is_planned_as_a_whole_machine_with_a_warning(monkeypatch, caplog):
+    entry = {"NodeID": "head", "NodeManagerAddress": "", "Resources": {HEAD: 1}, "Alive": True}
+    monkeypatch.setattr(service.ray, "is_initialized", lambda: True)
+    monkeypatch.setattr(service.ray, "nodes", lambda: [entry | {"Labels": {NODE_TYPE_LABEL: "c7i.xlarge"}}])
+
+    (offer,) = service.offers_of_cluster("auto").offers
+
+    assert (offer.node_type, offer.declared_cpus, offer.quota) == ("c7i.xlarge", 4, 1)
+    assert "no node declares CPUs or GPUs" in caplog.text
