@@ -131,6 +131,9 @@ def resolve_service(project: ProjectFolder, intent: Intent) -> Identity:
     is_strangers = matches.get(name) is Match.FOLDER_NAME and name not in ours
     others = frozenset(other for other in applications if other != name or is_strangers)
 
+    if intent.action == "deploy" and matches.get(name) is Match.VERSION and not command_application.get():
+        _warn_of_guess(name, intent)
+
     identity = Identity(service, ours.get(name), relatives, others)
     if has_index:
         return _look_up(project, identity, index, known, intent)
@@ -281,6 +284,17 @@ def _undecided(candidates: Mapping[str, Served], first: str, intent: Intent) -> 
 
     rule = f"is required, because this project has several services on the cluster {head_node.address()}"
     raise InvalidInput(Problem("--name", rule, remedy="\n".join(["nothing was changed. Run one of:", *lines])))
+
+
+def _warn_of_guess(application: str, intent: Intent) -> None:
+    """Warn that an application is taken for an earlier version of the project, although it could be another one."""
+    log.warning(
+        "this project has no `name`, and shares no model with the application %s. It counts as a new version, because "
+        "the folder's name and the classes match. If it is another project, undo this with `%s`, and give it a `name` "
+        "in coe.yaml.",
+        application,
+        Command("up", "--rollback", "--name", application, "--address", intent.address or head_node.address()),
+    )
 
 
 # --- The entries ---

@@ -1,5 +1,6 @@
 """Which service a command changes, and what it says about that. `tests/life/team.py` has the histories."""
 
+import re
 import shutil
 import threading
 
@@ -195,6 +196,21 @@ def test_another_project_in_a_folder_of_the_same_name_replaces_nothing(shop, clu
     assert attempt(other, "up", "--address", ADDRESS).exit_code == 1
     assert "second fleet" in cluster.serve_run(coe.open(other))
     assert (cluster.args, numbers(other)) == (before, [1])
+
+
+def test_an_update_that_could_be_another_project_warns_once_and_its_command_undoes_it(shop, cluster, clone, caplog):
+    before = cluster.plan
+    cluster.serve_run(with_notes(clone(shop), "the same models"))
+    assert "--rollback" not in caplog.text
+
+    other = clone(shop)
+    change_models(other)
+    cluster.serve_run(coe.open(other))
+    assert cluster.plan.pool != before.pool
+
+    (command,) = re.findall(r"undo this with `coe (.+?)`", caplog.text)
+    run(other, *command.split())
+    assert cluster.plan.pool == before.pool
 
 
 @pytest.mark.parametrize("difference", ["flag", "key", "inputs"])
