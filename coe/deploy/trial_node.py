@@ -6,6 +6,7 @@ releases the idle node. A call of `request_resources` would outlive the process.
 
 from __future__ import annotations
 
+import logging
 import math
 import time
 from collections.abc import Iterator
@@ -24,12 +25,15 @@ from coe.types import Offer
 from coe.utils import private_api
 from coe.utils.capabilities import uses_private_apis
 
+log = logging.getLogger("coe")
+
 START_TIMEOUT_S = 1800.0
 POLL_S = 5.0
 FIRST_REPORT_S = 15.0
 """The time within which an autoscaler that has just started reports its state."""
 HELD_CPUS = 0.01
 """Any reservation keeps a node from counting as idle."""
+LACKS_V2 = "Ray's autoscaler v2 is not running: v1 ignores labels, and may rent another type"
 
 
 class _Tenant:
@@ -38,8 +42,13 @@ class _Tenant:
 
 
 @contextmanager
-def rented_node(address: str, offer: Offer) -> Iterator[None]:
+def rented_node(address: str, offer: Offer, *, is_strict: bool = False) -> Iterator[None]:
     """Connect to a cluster, and keep a node of an instance type with a free GPU in it.
+
+    Args:
+        address: The cluster's address.
+        offer: The instance type.
+        is_strict: Whether to refuse a request that could rent another type, instead of warning.
 
     Raises:
         Unavailable: The cluster cannot add such a node, or the cloud does not launch it.
@@ -47,7 +56,7 @@ def rented_node(address: str, offer: Offer) -> Iterator[None]:
     with connected(address):
         # The first actor asks for a whole GPU, so that a busy node of this type does not satisfy it.
         options = replica_options(offer, 1.0)
-        before = _state_before_request(offer, options["label_selector"])
+        before = _state_before_request(offer, options["label_selector"], is_strict=is_strict)
         with _tenant(options) as first:
             node_id = _wait_for_node(first, offer, options["label_selector"], before)
             with _tenant({"num_cpus": HELD_CPUS, "label_selector": {NODE_ID_LABEL: node_id}}) as second:
@@ -65,15 +74,17 @@ def _tenant(options: dict[str, Any]) -> Iterator[Any]:
         ray.kill(actor)
 
 
-def _state_before_request(offer: Offer, selector: dict[str, str]) -> AutoscalerState:
-    """Return the autoscaler's state, or raise `Unavailable` if a request for a node could rent another type."""
+def _state_before_request(offer: Offer, selector: dict[str, str], *, is_strict: bool) -> AutoscalerState:
+    """Return the autoscaler's state. If a request for a node could rent another type, warn or raise `Unavailable`."""
     deadline_s = time.monotonic() + FIRST_REPORT_S
     while (autoscaler := read_autoscaler()) is None and not _has_free_node(offer, selector):
         if time.monotonic() > deadline_s:
-            raise Unavailable(
-                f"the cluster has no free {offer.node_type}, and only Ray's autoscaler v2 can add one: v1 ignores "
-                f"labels, and may rent another type. Nothing was rented. {_apply_files(offer)}"
-            )
+            risk = f"the cluster has no free {offer.node_type}, and {LACKS_V2}"
+            if is_strict:
+                raise Unavailable(f"{risk}. Nothing was rented. {_apply_files(offer)}")
+
+            log.warning("%s. To rent nothing then, write `strict_target: true` under `service` in coe.yaml.", risk)
+            break
         time.sleep(POLL_S)
     return autoscaler or AutoscalerState()
 
@@ -134,8 +145,10 @@ def _wait_for_node(tenant: Any, offer: Offer, selector: dict[str, str], before: 
                 "or try another type"
             )
 
-        is_hopeless = waited_s > READY_TIMEOUT_S if autoscaler is None else autoscaler.cannot_add(selector)
-        if is_hopeless:
+        if autoscaler is None and waited_s > READY_TIMEOUT_S:
+            raise Unavailable(f"no {offer.node_type} joined the cluster, and {LACKS_V2}. {_apply_files(offer)}")
+
+        if autoscaler is not None and autoscaler.cannot_add(selector):
             raise Unavailable(f"the cluster has no node group that can add a {offer.node_type}. {_apply_files(offer)}")
 
     minutes = START_TIMEOUT_S / 60

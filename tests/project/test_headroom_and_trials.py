@@ -122,7 +122,7 @@ def test_a_quoted_trial_moves_the_plan_to_a_faster_type(tmp_path, serve, monkeyp
     assert (added["min_workers"], added["max_workers"]) == (0, 1)
 
     estimate = project.profiles().find("large", project.prices.offer(node_type).accelerator)
-    monkeypatch.setattr("coe.deploy.trial_node.rented_node", lambda *_: nullcontext())
+    monkeypatch.setattr("coe.deploy.trial_node.rented_node", lambda *_, **__: nullcontext())
     monkeypatch.setattr(Timings, "_profile_on_cluster", lambda *_: ([scaled_profile(estimate, 0.4)], []))
     kind_of(project).plan(PlanOptions(measure="127.0.0.1:1", trial=node_type, as_json=True), print)
 
