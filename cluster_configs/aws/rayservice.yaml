@@ -1,4 +1,4 @@
-# Written by coe from plan a17a6ee22fc0 (digits): a RayService for KubeRay 1.5.1 or newer
+# Written by coe from plan 8c0bc1c055e9 (digits): a RayService for KubeRay 1.5.1 or newer
 # Rents 1 x g4dn.xlarge, 1 x g6.xlarge: $1.331 per hour, excluding disks and network traffic.
 # Prices: AWS us-east-1 on-demand list (github.com/aws/karpenter-provider-aws@1d92708, zz_generated.pricing_aws.go) (2026-07-20)
 # Deploy it with this command, which also creates the Secret digits-tokens and a disruption budget:
@@ -62,21 +62,21 @@ spec:
               delta: 0.05
               level: 0.034999999999999996
               items: 640
-              losses: 5
-              gains: 1
-              upper_bound: 0.015414208184992405
+              losses: 4
+              gains: 2
+              upper_bound: 0.015147472235642015
               method: Learn-then-Test in a fixed order, exact paired (Berger-Boos)
               split: certification
-              data_fingerprint: 0a61c8901902a6bb260847d5a89c0adafe4116316b0b053e5b0cebcee94dc28d
+              data_fingerprint: dadf4bbc6f60738de4cb6bb496c7d4d74ad8b881027696e9a2304e5bf9ff341c
               cascade_fingerprint: 564f66b787a56a436f5f5d7c1fdfe0469aaa8ca577cc6d455281d3783c5be10f
               looks:
                 kind: looks
                 version: 1
-                questions: [43a923ece1cd16f9]
+                questions: [b9d1b58a8732e4d6]
             compared:
               reference: large
               accuracy: 0.9859375
-              reference_accuracy: 0.9921875
+              reference_accuracy: 0.9890625
               answered_early: 0.8546875
               cost_per_1k: 1.0865630937349687e-05
               reference_cost_per_1k: 4.665814814814814e-05
@@ -94,6 +94,7 @@ spec:
             target_utilisation: 0.6
             batch_wait_s: 0.005
             waits_for_slow_calls: true
+            restarts_hung_replicas: true
             min_replicas: 1
             router_replicas: 1
             on_demand_floor: 1.0
@@ -113,10 +114,10 @@ spec:
               recurrent: 1.0
               large: 0.1453125
           scales:
-          - slope: 2.378087483653748
-            shifts: [0.4721207181516707, 0.501782751493994, 0.13878629048514685, -0.28092384014303706, -0.4315020121129122,
-              0.4903829269437497, -0.3109834432379984, -0.05062290462077181, -0.6876515965605915, 0.15861110960075445]
-          - slope: 2.1681667618944247
+          - slope: 2.37867117208684
+            shifts: [0.4722563634257583, 0.4964145910275035, 0.13786927029083076, -0.2775662145046579, -0.427913118722679,
+              0.4879073505964221, -0.3084974602997431, -0.052735422377138894, -0.6863495872372358, 0.15861422780093562]
+          - slope: 2.1760561100489513
             shifts: []
           pool:
             kind: pool
@@ -132,28 +133,28 @@ spec:
               weights: logistic.skops
               options: {}
               description: ''
-              sha256: 3626c731697f4bc45784ec238eca9df56c408ebe1a6319a1c52025e93d7494cb
+              sha256: ad44953cea90f6128f9e8ec6f6b02acc512533aee18e6123c1a01926c8b3489e
             - name: conv
               runner: torch
               model: models:conv
               weights: conv.safetensors
               options: {}
               description: ''
-              sha256: 333437f28613e11fed6043aa228dafcedd0a110bee5d67f8ce8fff675f93f9e2
+              sha256: f7bcba085457582d0c87ebfb3a91ce425ebd35e34c4844da91b65443fbd925d5
             - name: recurrent
               runner: torch
               model: models:recurrent
               weights: recurrent.safetensors
               options: {}
               description: ''
-              sha256: 1ed6b60c10a8e117fdecc21793e3d27f4d48f228a5177ee46d21f6596c2236e2
+              sha256: 0b9d54eea4a9fb50df36b4e53ee1aa9e53e38759e47affbeacb9b29d8f7f11b4
             - name: large
               runner: torch
               model: models:large
               weights: large.safetensors
               options: {}
               description: ''
-              sha256: 1ca10b1d455ffaeeac3309f4df5a52085c89f0cdb5a9566bad4b368896a026e2
+              sha256: ec078a7047652363bb568aa3bfaee793da24e99ad07498425fc7e78183ccaf15
           placements:
           - member: logistic
             node_type: g6.xlarge
@@ -211,7 +212,7 @@ spec:
               - members: [conv, recurrent]
                 rule: both
                 quorum: 2
-                threshold: 0.6192847639322281
+                threshold: 0.6192848831415176
                 carry: 0
                 dispatch: parallel
               - members: [large]
@@ -226,17 +227,17 @@ spec:
                 delta: 0.05
                 level: 0.034999999999999996
                 items: 640
-                losses: 6
-                gains: 1
-                upper_bound: 0.01754902892063508
+                losses: 5
+                gains: 2
+                upper_bound: 0.015149089584937691
                 method: Learn-then-Test in a fixed order, exact paired (Berger-Boos)
                 split: certification
-                data_fingerprint: 40ba8c37a696c7e098b3f1af863329d9646f91edf734b15467d425cffd00217e
-                cascade_fingerprint: 6a8d73e38d01c261ee87b0dcb22b3240b0bf9b7be3210baeeed366420feac103
+                data_fingerprint: bfe5c0b47876e8031f3cb18dbadc559ba007aeeddadf928397d82d94a546c0b9
+                cascade_fingerprint: 9d9927fc5ad18fb8a00258bb0124bd80075b5f56ee589bd21c5361a185f4a360
                 looks:
                   kind: looks
                   version: 1
-                  questions: [43a923ece1cd16f9]
+                  questions: [b9d1b58a8732e4d6]
               chosen_on: []
             escalated: 0.1484375
             bottleneck: large
@@ -250,7 +251,7 @@ spec:
               - members: [logistic, recurrent]
                 rule: both
                 quorum: 2
-                threshold: 0.639522448182106
+                threshold: 0.6394209861755371
                 carry: 0
                 dispatch: parallel
               - members: [large]
@@ -265,17 +266,17 @@ spec:
                 delta: 0.05
                 level: 0.034999999999999996
                 items: 640
-                losses: 5
+                losses: 4
                 gains: 0
-                upper_bound: 0.017313542062614193
+                upper_bound: 0.015148415047179339
                 method: Learn-then-Test in a fixed order, exact paired (Berger-Boos)
                 split: certification
-                data_fingerprint: 0661d7c6aad17e64b67aa730a753bfb647634794f08fbf8165173da594bb61fc
-                cascade_fingerprint: b6ac28593e99cedb4b6e089a90c2584401cb6a0570b680508390fca60c7ed0e9
+                data_fingerprint: 5fed8b6873277fcca87da72b957265ebe27daea8b5c130755c4ed5f8b6ef3f01
+                cascade_fingerprint: 2d5939b256f41afc6f290ca8c3be00fed701f21ff66a3871b89473d3590ba664
                 looks:
                   kind: looks
                   version: 1
-                  questions: [43a923ece1cd16f9]
+                  questions: [b9d1b58a8732e4d6]
               chosen_on: []
             escalated: 0.1484375
             bottleneck: large
@@ -289,7 +290,7 @@ spec:
               - members: [logistic, conv]
                 rule: both
                 quorum: 2
-                threshold: 0.5889649018645287
+                threshold: 0.5916051715612411
                 carry: 0
                 dispatch: parallel
               - members: [large]
@@ -304,21 +305,21 @@ spec:
                 delta: 0.05
                 level: 0.034999999999999996
                 items: 640
-                losses: 5
-                gains: 3
-                upper_bound: 0.0151458740234375
+                losses: 4
+                gains: 2
+                upper_bound: 0.015147472235642015
                 method: Learn-then-Test in a fixed order, exact paired (Berger-Boos)
                 split: certification
-                data_fingerprint: ec4eec1a0b78162ab92ae4b9f98eebd718378a5b0be3d802520e029114d97307
-                cascade_fingerprint: 1ce284dbb1ef20dd55a3385c690107931ba13df227c3f317c491de8be6512441
+                data_fingerprint: 629b915846c9b8468179988b5b69d619e431e43d24fb9b1c368cc3b0d662aac6
+                cascade_fingerprint: 28e1c45bce02da1cc28b55b6087233c48e66959d463af553167c77dd1d983890
                 looks:
                   kind: looks
                   version: 1
-                  questions: [43a923ece1cd16f9]
+                  questions: [b9d1b58a8732e4d6]
               chosen_on: []
-            escalated: 0.159375
+            escalated: 0.165625
             bottleneck: large
-            utilization: 0.0006498867986351458
+            utilization: 0.0006753725554443671
             fits: true
           router:
             node_type: g4dn.xlarge
@@ -420,14 +421,14 @@ spec:
             member: large
             node_type: g4dn.xlarge
             nodes: 1
-            accuracy: 0.9921875
+            accuracy: 0.9890625
             cost:
               usd_per_hour_usage: 0.05141852307692309
               usd_per_hour_allocation: 0.526
               usd_per_1k_usage: 0.00023804871794871798
               usd_per_1k_allocation: 0.002435185185185185
-              usd_per_1k_correct_usage: 0.0002399231173026449
-              usd_per_1k_correct_allocation: 0.002454359871682706
+              usd_per_1k_correct_usage: 0.00024068116822619198
+              usd_per_1k_correct_allocation: 0.0024621145632204087
             note: large alone costs $0.526 per hour (usage cost $0.051). By allocation cost, the cascade costs 153.0%
               MORE; by usage cost, it costs 168.1% MORE. With disks and addresses, it costs 150.9% MORE.
           saving_steps:
@@ -488,12 +489,12 @@ spec:
             is_single: true
             is_chosen: false
           - name: logistic + conv + recurrent, then large
-            accuracy: 0.9818181818181818
+            accuracy: 0.9792207792207792
             usd_per_1k: 1.0865630937349687e-05
             is_single: false
             is_chosen: true
           - name: large
-            accuracy: 0.9844155844155844
+            accuracy: 0.9818181818181818
             usd_per_1k: 4.665814814814814e-05
             is_single: true
             is_chosen: false
@@ -599,22 +600,22 @@ spec:
               high: 0.12797
             - kind: confidence
               classes: [0, 0]
-              below: 0.674
+              below: 0.673
               share: 0.04375
-              low: 0.0225
+              low: 0.02139
               high: 0.0752
             - kind: confidence
               classes: [0, 0]
-              below: 0.844
+              below: 0.845
               share: 0.21406
-              low: 0.15717
+              low: 0.15998
               high: 0.27047
             - kind: confidence
               classes: [0, 0]
               below: 0.933
-              share: 0.42812
-              low: 0.35932
-              high: 0.50663
+              share: 0.42969
+              low: 0.36083
+              high: 0.50349
             - kind: confidence
               classes: [0, 0]
               below: 0.967
@@ -625,11 +626,11 @@ spec:
             27% of the time'
           inputs:
             models: b43c90d5cafae76615fc8f3fde6d4b5311a0ae3152b6449bf31b412e4e4f3068
-            cascades: e187726894a030bda27bbc7dbeda2eb12102f8310e4e42795e5a9799308a3f6e
-            profiles.yaml: b210bacb308a8301d413bfa73e6341930f68414ee03e571f317c50ae15d6f5cc
-            predictions.npz: bb75e040641cfb6601ec987516b8d71bd4c51ab3f332e802fef900fa4a0a117d
+            cascades: 9ece72eeeca439193af5fd40e87ff9697f19f74e50443b46803b6e3c3b6fe8a1
+            profiles.yaml: 75e57ed2ce8f18e9a585482153b31eb24380fd615bede559f407a98f0e58c0d1
+            predictions.npz: 2081225165377edab13125afaebdcfcc3b79ad7380ead4f5b5d6ee10c9e4bcf3
             prices: 7d900d0ee47e1cfffb58ab9817678f2e58424c1f897e99684f8219cc69a7b050
-            promise: 3852cd026e253fbd1e6493acee261074dce9c40395b386eec790abf97e73b1b1
+            promise: 86bb3658d1fad097042ecdc394fcd3dd3d380af0d35bf4fe494074b58d64db2d
             placement: e849ff4a0b50207c0027f0d79f77342a552f6a13f43690d7cc6450d35c5ca3f9
         ledger_dir: ~/.coe/digits/ledger
         ledger:
@@ -678,11 +679,11 @@ spec:
             coe.dev/service: digits
             coe.dev/rayservice: digits
             coe_project: digits
-            coe.dev/revision: rdceb83e57c40
+            coe.dev/revision: r3edf5e314ea2
         spec:
           containers:
           - name: ray-head
-            image: coe-digits:1cbde7fc5586
+            image: coe-digits:798d4083f3e8
             env:
             - name: RAY_SERVE_THROUGHPUT_OPTIMIZED
               value: '1'
@@ -774,7 +775,7 @@ spec:
         spec:
           containers:
           - name: ray-worker
-            image: coe-digits:1cbde7fc5586
+            image: coe-digits:798d4083f3e8
             env:
             - name: RAY_SERVE_THROUGHPUT_OPTIMIZED
               value: '1'

@@ -1,4 +1,4 @@
-# Written by coe from plan a17a6ee22fc0 (digits): settings for coe report in this folder
+# Written by coe from plan 8c0bc1c055e9 (digits): settings for coe report in this folder
 name: digits
 models:
   logistic: deployed

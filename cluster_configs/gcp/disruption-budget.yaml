@@ -1,4 +1,4 @@
-# Written by coe from plan 1d350f2f1fb4 (digits): limits on evictions
+# Written by coe from plan 0b2b3674dc45 (digits): limits on evictions
 # Drains take one pod at a time.
 # Evicting the head interrupts the service; set service.kubernetes.protect_head to forbid it.
 apiVersion: policy/v1

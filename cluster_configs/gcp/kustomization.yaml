@@ -1,4 +1,4 @@
-# Written by coe from plan 1d350f2f1fb4 (digits): entry point for kubectl apply -k .
+# Written by coe from plan 0b2b3674dc45 (digits): entry point for kubectl apply -k .
 apiVersion: kustomize.config.k8s.io/v1beta1
 kind: Kustomization
 resources:

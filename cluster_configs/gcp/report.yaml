@@ -1,4 +1,4 @@
-# Written by coe from plan 1d350f2f1fb4 (digits): settings for coe report in this folder
+# Written by coe from plan 0b2b3674dc45 (digits): settings for coe report in this folder
 name: digits
 models:
   logistic: deployed

@@ -23,6 +23,7 @@ from coe.errors import Unavailable
 from coe.members.checks.output_changes import output_changes
 from coe.members.checks.self_check import LOW_PRECISION_TOLERANCE
 from coe.serving.replica_discovery import running_replicas
+from coe.serving.watchdog import RESTART_TIP
 from coe.types import Placement, Plan
 from coe.types.records import MAX_STARTUP_S
 from coe.types.tables import PredictionTable
@@ -33,7 +34,7 @@ from coe.utils.private_api import route_in_separate_loop
 Predict = Callable[[NDArray[Any]], NDArray[Any]]
 
 ANSWER_S = 60.0
-"""Seconds in which a model has to answer one row; a replica that is still working gets more."""
+"""Seconds in which a model has to answer one row."""
 ALERT_S = 5.0
 CALL_S = 5.0
 """The time for which a replica is watched before its running call is suspected of hanging."""
@@ -54,8 +55,8 @@ def faults(application: str, plan: Plan, row: NDArray[Any], certified: Predictio
         asked = {placement.members: (handle, handle.predict.remote(row)) for placement, handle in handles}
         for members, (handle, response) in asked.items():
             try:
-                reply = _await_reply(handle, response)
-            except TimeoutError:  # no replica has started
+                reply = _await_reply(handle, response, plan)
+            except TimeoutError:  # no replica has started, or a hung one is not restarted
                 continue
             except ray.exceptions.RayActorError:
                 found |= dict.fromkeys(members, HUNG)
@@ -72,28 +73,38 @@ def faults(application: str, plan: Plan, row: NDArray[Any], certified: Predictio
     return found
 
 
-def _await_reply(handle: DeploymentHandle, response: DeploymentResponse) -> Any:
-    """Return a model's reply. A slow call ends by itself, and a hung one with its replica's health check."""
+def _await_reply(handle: DeploymentHandle, response: DeploymentResponse, plan: Plan) -> Any:
+    """Return a model's reply. A slow call gets more time only if a hung one would end with its replica."""
     try:
         return response.result(timeout_s=ANSWER_S)
     except TimeoutError:
-        _wait_for_calls(handle)
-        return response.result(timeout_s=CALL_S)
+        if not plan.workload.restarts_hung_replicas:
+            raise
+
+    _wait_for_calls(handle)
+    return response.result(timeout_s=CALL_S)
 
 
 @outside_event_loop
 def wait_for_hung_replicas(application: str, plan: Plan, notify: Callable[[str], None]) -> None:
-    """Wait until no replica is stuck in a call. Ray Serve calls a hung one healthy until its watchdog's limit."""
+    """Wait until no replica is stuck in a call, or only warn if the plan restarts none.
+
+    Ray Serve calls a hung replica healthy until its watchdog's limit.
+    """
     if not ray.is_initialized():  # a handle would start a cluster of its own
         return
 
     with _model_handles(application, plan) as handles:
         for placement, handle in handles:
-            if not _wait_for_calls(handle, CALL_S):
-                notify(
-                    f"a call to {placement.label} has not returned; waiting until it does, or its replica is replaced"
-                )
+            if _wait_for_calls(handle, CALL_S):
+                continue
+
+            suspicion = f"a call to {placement.label} has not returned"
+            if plan.workload.restarts_hung_replicas:
+                notify(f"{suspicion}; waiting until it does, or its replica is replaced")
                 _wait_for_replacements(handle)
+            else:
+                notify(f"warning: {suspicion} within {CALL_S:g} s, so its replica may be hung. {RESTART_TIP}")
 
 
 def _wait_for_calls(handle: DeploymentHandle, timeout_s: float | None = None) -> bool:

@@ -204,7 +204,9 @@ class ServiceSettings(FrozenModel):
     that holds a table or a secret, instead of warning.
     """
     strict_target: bool = False
-    """Refuse a change that could mean several of the project's services. By default, it warns and takes one."""
+    """Refuse a change that could mean several of the project's services, and a trial that could rent another instance
+    type. By default, such a command warns and continues.
+    """
     shared_pin: bool = False
     """After a rollback, `coe up` keeps the restored release in every clone. By default, other clones only warn."""
 
@@ -229,6 +231,10 @@ class ServiceSettings(FrozenModel):
     slow_calls: Literal["abandon", "wait"] = "abandon"
     """If a call to the last tier takes longer than the SLO: `abandon` it, so that `degraded` applies, or `wait` until
     the request's timeout. Without one, the wait is five times the SLO, and at least 5 s.
+    """
+    hung_calls: Literal["warn", "restart"] = "warn"
+    """If a model's call runs far beyond its usual time, and for at least 30 s: `warn` in the replica's log, or
+    `restart` the replica. With `restart`, a model must do slow one-time work while it loads.
     """
     readiness: Literal["first_tier", "all_tiers"] = "first_tier"
     """The tiers that must be able to answer for `/readyz` to return 200. `all_tiers` lets a load balancer switch to

@@ -14,7 +14,7 @@ from typing import NamedTuple
 from coe.router.queries import Item
 
 MIN_HANG_S = 30.0
-"""The shortest time after which a call counts as hung, and its replica is replaced."""
+"""The shortest time after which a call counts as hung."""
 QUARANTINE_S = 3600.0
 """The time for which a second strike bars an item. Strikes are remembered for twice as long."""
 

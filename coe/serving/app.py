@@ -173,7 +173,14 @@ class _ApplicationBuilder:
         plan = self.args.plan
         if placement.api is None:
             deployment = self._model_deployment(MemberReplica, placement)
-            return deployment.bind(plan.pool, placement, plan.python_path, plan.device(placement), longest_slo_s(plan))
+            return deployment.bind(
+                plan.pool,
+                placement,
+                plan.python_path,
+                plan.device(placement),
+                longest_slo_s(plan),
+                restarts_if_hung=plan.workload.restarts_hung_replicas,
+            )
 
         price = plan.api(placement.api)
         call_settings = [price.model_dump(mode="json"), placement.calls_at_once, placement.batch_size]

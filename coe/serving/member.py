@@ -35,7 +35,7 @@ from coe.serving.replica_discovery import Addressable
 from coe.serving.replica_server import PredictBatch, ReplicaServer
 from coe.serving.self_check_alerts import DEVICE
 from coe.serving.transport import Address
-from coe.serving.watchdog import Watchdog
+from coe.serving.watchdog import RESTART_TIP, Watchdog
 from coe.types import ApiPrice, Offer, Placement, Pool
 
 log = logging.getLogger("coe.member")
@@ -52,12 +52,22 @@ class MemberReplica(Addressable):
         base_dir: The folder of the project's code and weights.
         offer: The instance type of this node.
         slo_s: The plan's latency SLO.
+        restarts_if_hung: Whether a hung call fails the health check. Otherwise it is logged.
 
     Raises:
         Unavailable: The instance type has a GPU that a model cannot use. The replica then does not start.
     """
 
-    def __init__(self, pool: Pool, placement: Placement, base_dir: str, offer: Offer, slo_s: float = 0.0) -> None:
+    def __init__(
+        self,
+        pool: Pool,
+        placement: Placement,
+        base_dir: str,
+        offer: Offer,
+        slo_s: float = 0.0,
+        *,
+        restarts_if_hung: bool = False,
+    ) -> None:
         write_to_serves_log()
 
         self._pool = pool
@@ -65,10 +75,13 @@ class MemberReplica(Addressable):
         self._base_dir = base_dir
         self._device = replica_device(placement, offer)
         self._self_check_alerts: dict[str, str] = {}
-        self._watchdog = Watchdog(max(slo_s, placement.full_s))
         if alert := device_alert(placement, self._device):
             log.warning("%s", alert)
             self._self_check_alerts[DEVICE] = alert
+
+        self._watchdog = Watchdog(max(slo_s, placement.full_s))
+        self._restarts_if_hung = restarts_if_hung
+        self._was_hung = False
 
         self._node_id = ray.get_runtime_context().get_node_id()
         gpu_ids = ",".join(map(str, ray.get_gpu_ids()))
@@ -131,7 +144,7 @@ class MemberReplica(Addressable):
         return self._self_check_alerts
 
     async def finish_calls(self) -> None:
-        """Wait for the calls that are running now. If one hangs, this ends with the replica."""
+        """Wait for the calls that are running now. If one hangs, this ends only with the replica."""
         for number in self._watchdog.running.copy():
             while number in self._watchdog.running:
                 await asyncio.sleep(CALL_POLL_S)
@@ -143,10 +156,16 @@ class MemberReplica(Addressable):
     # --- Called by Ray Serve ------------------------------------------------------------------------------------------
 
     async def check_health(self) -> None:
-        """Raise if the device is lost or a call hangs, so that Serve replaces this replica."""
+        """Raise if Serve should replace this replica: its device is lost, or a call hangs and it may restart."""
         self._server.check_health()
-        if hang := self._watchdog.hang():
+
+        hang = self._watchdog.hang()
+        if hang and self._restarts_if_hung:
             raise RuntimeError(hang)
+
+        if hang and not self._was_hung:
+            log.warning("%s. %s", hang, RESTART_TIP)
+        self._was_hung = bool(hang)
 
     async def __del__(self) -> None:
         """Finish the batches in flight, and close the connections."""

@@ -3,7 +3,7 @@
 1. Each distinct step runs once per item, for all models. Beside a GPU, this begins as soon as a batch arrives,
    while the previous batch is still running. Images are spread over a pool of threads, and texts take one.
 2. The models run one after another, so that a CPU replica keeps to its vCPUs.
-3. A model that raises or hangs loses its own vote, and no other. If it stays hung, the replica is replaced.
+3. A model that raises or hangs loses its own vote, and no other. The watchdog keeps timing its call.
 """
 
 from __future__ import annotations

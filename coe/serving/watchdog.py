@@ -1,4 +1,4 @@
-"""Detects a call that never returns, so that its replica fails its health check and Ray Serve replaces it.
+"""Detects a call that never returns, so that its replica can warn, or fail its health check and be replaced.
 
 A needless restart costs more than a late one, so the limit is far beyond both the SLO and the replica's own times.
 """
@@ -18,6 +18,7 @@ MARGIN = 10
 """A call may take this multiple of the SLO, and of the time that the previous call suggests for its size."""
 FIRST_CALL_S = 300.0
 """The time for a call that may have to compile. It also caps what a long warm-up adds to the limit."""
+RESTART_TIP = "To replace such a replica, write `hung_calls: restart` under `service` in coe.yaml."
 
 T = TypeVar("T")
 

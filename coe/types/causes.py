@@ -20,7 +20,10 @@ _TEXTS = {
     QUEUE_FULL: ("tier {} got more queries than it could answer", "raise `promise.load`, or set `service.scaling`"),
     ROUTER_STALLED: ("the router was paused or short of CPU time", "check its node for busy processes and swapping"),
     MODEL_SLOW: ("{} was slower than planned", "plan again with its measured time, or raise `promise.p99`"),
-    MODEL_HUNG: ("{} stopped replying", "check its log, node and network; a replica that stays hung is replaced"),
+    MODEL_HUNG: (
+        "{} stopped replying",
+        "check its log, node and network; `service.hung_calls: restart` replaces its replica",
+    ),
     MODEL_MISSING: ("{} had no reachable replica", "wait for it to start; `serve status` shows its state"),
     MODEL_FAILED: ("{} raised an error or returned invalid output", "fix the error in its log"),
     CLIENT_TIMEOUT: ("the request's own timeout expired", "send a longer timeout"),

@@ -177,6 +177,7 @@ class Workload(ExtendedModel):
             None disables hedging.
         rejects_degraded: Whether a query fails instead of getting an answer that a missing model could have changed.
         waits_for_slow_calls: Whether queries wait beyond the SLO for the last tier, instead of getting a fallback.
+        restarts_hung_replicas: Whether a call that never returns fails its replica's health check, or is only logged.
         min_replicas: The minimum number of replicas per model.
         router_node_type: The routers' instance type. Defaults to the CPU instance type that gives the cheapest plan.
         router_replicas: The minimum number of routers, each on its own node; at least two with `survive_node_loss`.
@@ -205,6 +206,7 @@ class Workload(ExtendedModel):
         "payload",
         "rejects_degraded",
         "waits_for_slow_calls",
+        "restarts_hung_replicas",
         "budget",
         "budget_keeps_limit",
         "http_path",
@@ -227,6 +229,7 @@ class Workload(ExtendedModel):
     hedge_after: Annotated[float, Field(ge=1)] | None = None
     rejects_degraded: bool = False
     waits_for_slow_calls: bool = False
+    restarts_hung_replicas: bool = False
     min_replicas: PositiveCount = 1
     router_node_type: Name | None = None
     router_replicas: PositiveCount = 1

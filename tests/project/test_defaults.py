@@ -35,6 +35,7 @@ RELEASED = {
         "service.scaling.max_replicas": None,
         "service.scaling.rent_beyond_plan": True,
         "service.slow_calls": "wait",
+        "service.hung_calls": "restart",
         "service.strict_uploads": True,
         "service.strict_target": True,
         "service.shared_pin": True,

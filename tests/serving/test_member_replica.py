@@ -59,10 +59,10 @@ def start(monkeypatch, tmp_path, models):  # noqa: ARG001
     monkeypatch.setenv("CUDA_VISIBLE_DEVICES", "")
     replicas = []
 
-    def start_replica(offer=CPUS, **changes):
+    def start_replica(offer=CPUS, *, restarts_if_hung=False, **changes):
         placement = core_case.placement("m").model_copy(update={"share": 1.0, **changes})
 
-        replica = Replica(pool_of("m", "other"), placement, str(tmp_path), offer)
+        replica = Replica(pool_of("m", "other"), placement, str(tmp_path), offer, restarts_if_hung=restarts_if_hung)
         replicas.append(replica)
         return replica
 
@@ -156,11 +156,38 @@ def test_a_replica_opens_its_own_port_only_without_encryption(start, monkeypatch
     assert asyncio.run(ask_and_close()) == (None if is_encrypted else "replica-3")
 
 
-def test_a_hung_call_fails_the_health_check_and_delays_no_shutdown(start, models, monkeypatch):
+@pytest.fixture
+def clock(monkeypatch):
+    """The time of the replicas' watchdogs."""
     clock = SimpleNamespace(now_s=0.0)
     monkeypatch.setattr(member, "Watchdog", lambda slo_s: watchdog.Watchdog(slo_s, lambda: clock.now_s))
-    monkeypatch.setattr(member, "CALL_POLL_S", 0.001)
+    return clock
+
+
+def test_by_default_a_hung_call_is_logged_once_and_may_still_return(start, models, clock, monkeypatch):
     replica = start()
+    monkeypatch.setattr(member, "log", mock.Mock())
+
+    async def hang():
+        call = asyncio.ensure_future(replica.predict(-BATCH))
+        await asyncio.to_thread(models[0].has_started.wait, 30)
+        await replica.check_health()
+        assert member.log.warning.call_count == 0
+
+        clock.now_s += 3600
+        await replica.check_health()
+        await replica.check_health()
+        assert member.log.warning.call_count == 1
+
+        models[0].is_released.set()
+        return await call
+
+    assert asyncio.run(hang()).probs.shape == (len(BATCH), 2)
+
+
+def test_a_hung_call_fails_the_health_check_and_delays_no_shutdown(start, models, clock, monkeypatch):
+    monkeypatch.setattr(member, "CALL_POLL_S", 0.001)
+    replica = start(restarts_if_hung=True)
 
     async def hang():
         call = asyncio.ensure_future(replica.predict(-BATCH))

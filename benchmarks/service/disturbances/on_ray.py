@@ -73,7 +73,8 @@ def plain_app(folder: Path) -> serve.Application:
 
 def coe_app(folder: Path) -> serve.Application:
     """Return the cascade, planned for twice the load."""
-    plan = with_workload(plan_of(1, latency_s=SLO_S, batch_size=4), waits_for_slow_calls=True)
+    plan = plan_of(1, latency_s=SLO_S, batch_size=4)
+    plan = with_workload(plan, waits_for_slow_calls=True, restarts_hung_replicas=True)
     placements = tuple(
         p.model_copy(update={"full_batch_s": 0.06, "expected_busy_s": 0.015, "expected_batch": 1.0})
         for p in plan.placements

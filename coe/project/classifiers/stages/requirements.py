@@ -81,6 +81,7 @@ class Requirements:
             "http_path": capabilities.http_path(),
             "rejects_degraded": file.service.degraded == "reject",
             "waits_for_slow_calls": file.service.slow_calls == "wait",
+            "restarts_hung_replicas": file.service.hung_calls == "restart",
             "mistake_usd": self._error_costs_usd(),
         }
         if load is not None:
