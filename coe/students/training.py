@@ -195,9 +195,10 @@ def load_or_train_students(
 def _raise_if_transient(error: Exception, recipe: Recipe, current_students: Path) -> None:
     """Stop before a test spends live queries on a cascade that lacks a student only for now."""
     trained = {path.parent.name for path in current_students.glob(f"*/{RECORD}")}
-    was_never_available = bool(trained) and recipe.name not in trained  # as on a machine without internet access
+    if trained and recipe.name not in trained:  # the machine may always lack internet access, or the memory for it
+        return
 
-    if is_machine_failure(error) or (isinstance(error, Unavailable) and not was_never_available):
+    if is_machine_failure(error) or isinstance(error, Unavailable):
         raise Unavailable(
             f"{STUDENT}{recipe.name} was not trained ({type(error).__name__}: {error}). No queries or error budget "
             "were spent. Fix this and repeat the command, or list only other recipes under `students` in coe.yaml"

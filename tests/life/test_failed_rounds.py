@@ -69,11 +69,12 @@ def test_a_round_writes_through_a_link_to_the_settings(world):
     assert ".coe/recent" in target.read_text()
 
 
-def test_a_student_that_could_never_be_downloaded_does_not_end_a_round(world, monkeypatch):
+@pytest.mark.parametrize("error", [coe.Unavailable("no network"), MemoryError()], ids=["no network", "no memory"])
+def test_a_student_that_could_never_be_trained_does_not_end_a_round(world, monkeypatch, error):
     folder = world.start(has_student=True)
     settings = folder / "coe.yaml"
     settings.write_text(settings.read_text().replace("- ngrams\n", f"- ngrams\n- {SentenceEncoder.name}\n"))
-    monkeypatch.setattr(SentenceEncoder, "train", train := mock.Mock(side_effect=coe.Unavailable("no network")))
+    monkeypatch.setattr(SentenceEncoder, "train", train := mock.Mock(side_effect=error))
 
     assert "The round used" in world.run(folder, ROUND).text
     assert train.called
