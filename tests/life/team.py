@@ -81,16 +81,15 @@ class Team(RuleBasedStateMachine):
             self.serve_run(target, 0)
 
     @rule(which=targets, who=checkouts)
-    def serve_run(self, which: str, who: int) -> str:
+    def serve_run(self, which: str, who: int) -> None:
         service = self.services[which]
         folder = self.folder(service, who)
         self._edit(folder)
 
         route = None if self._entry(service) else service.route
         with self._only_changing(service):
-            said = self.cluster.serve_run(coe.open(folder), service.address, name=service.name, route_prefix=route)
+            self.cluster.serve_run(coe.open(folder), service.address, name=service.name, route_prefix=route)
             service.versions.append(_version(folder))
-        return said
 
     @rule(which=targets, who=checkouts, resumes=st.booleans())
     def up(self, which: str, who: int, resumes: bool) -> None:
@@ -142,11 +141,10 @@ class Team(RuleBasedStateMachine):
         assert answered == service.queries or (service.has_lost_files and QUERIES <= answered < service.queries)
 
     @rule(which=targets, who=checkouts)
-    def clone(self, which: str, who: int) -> Path:
+    def clone(self, which: str, who: int) -> None:
         service = self.services[which]
         folder = self.world.clone(self.folder(service, who), f"{next(self.numbers)}/{service.project}")
         self.checkouts[service.project].append(folder)
-        return folder
 
     @rule(which=targets)
     def rename_folder(self, which: str) -> None:
