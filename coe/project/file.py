@@ -205,7 +205,8 @@ class ServiceSettings(FrozenModel):
     """
     strict_target: bool = False
     """Refuse a change that could mean several of the project's services, and a trial that could rent another instance
-    type. By default, such a command warns and continues.
+    type. By default, such a command warns and continues. Without a `name`, also compare inputs and classes to
+    recognize the project's service.
     """
     shared_pin: bool = False
     """After a rollback, `coe up` keeps the restored release in every clone. By default, other clones only warn."""

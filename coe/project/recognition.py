@@ -113,8 +113,11 @@ class Recognizer:
         if self._pool is None:
             return has_model_name and has_route
 
-        # Public models are often named after their checkpoints, so their names change with them.
         are_public = not (_own_models(pool["members"]) and self._digests(self._pool.members))
+        if not self._project.file.has_strict_target:  # scripts for 0.10.0 rely on this rule
+            return are_public
+
+        # Public models are often named after their checkpoints, so their names change with them.
         if are_public:
             shared = set(pool["classes"]) & set(self._pool.classes)
             return 2 * len(shared) > len(pool["classes"])  # a new version may add, drop or rename a class

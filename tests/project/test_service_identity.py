@@ -41,6 +41,14 @@ def proposed(result):
     return [line.partition("#")[0].split()[1:] for line in result.error.splitlines() if line.startswith("  coe ")]
 
 
+def look_alike(shop, clone, **service):
+    """Return a fresh clone in which all models have changed, and which sets `strict_target`."""
+    other = clone(shop)
+    change_models(other)
+    edit(other, service={"strict_target": True, **service})
+    return other
+
+
 def as_of_0_10_0(*folders):
     for folder in folders:
         for index in folder.rglob("services.json"):
@@ -187,8 +195,7 @@ def test_a_misspelled_name_is_rejected(shop, cluster, command):
 
 
 def test_another_project_in_a_folder_of_the_same_name_replaces_nothing(shop, cluster, clone):
-    other = clone(shop)
-    change_models(other)
+    other = look_alike(shop, clone)
     for path in (other / "rows.csv", other / "coe.yaml"):
         path.write_text(path.read_text().replace("fraud", "broken"))
     before = cluster.args
@@ -198,13 +205,25 @@ def test_another_project_in_a_folder_of_the_same_name_replaces_nothing(shop, clu
     assert (cluster.args, numbers(other)) == (before, [1])
 
 
+def test_by_default_a_look_alike_replaces_nothing_as_in_0_10_0_and_its_command_updates(shop, cluster, clone):
+    other = clone(shop)
+    change_models(other)
+    before = cluster.running["shop"]
+
+    assert attempt(other, "up", "--address", ADDRESS).exit_code == 1
+    assert re.search("second fleet.* --name shop", cluster.serve_run(coe.open(other)))
+    assert (list(cluster.running), cluster.running["shop"]) == (["shop", "default"], before)
+
+    cluster.serve_run(coe.open(other), name="shop")
+    assert cluster.running["shop"] != before
+
+
 def test_an_update_that_could_be_another_project_warns_once_and_its_command_undoes_it(shop, cluster, clone, caplog):
     before = cluster.plan
     cluster.serve_run(with_notes(clone(shop), "the same models"))
     assert "--rollback" not in caplog.text
 
-    other = clone(shop)
-    change_models(other)
+    other = look_alike(shop, clone)
     cluster.serve_run(coe.open(other))
     assert cluster.plan.pool != before.pool
 
@@ -215,10 +234,7 @@ def test_an_update_that_could_be_another_project_warns_once_and_its_command_undo
 
 @pytest.mark.parametrize("difference", ["flag", "key", "inputs"])
 def test_a_namesake_with_other_models_and_another_route_or_input_replaces_nothing(shop, cluster, clone, difference):
-    other = clone(shop)
-    change_models(other)
-    if difference == "key":
-        edit(other, service={"route_prefix": "/other"})
+    other = look_alike(shop, clone, **({"route_prefix": "/other"} if difference == "key" else {}))
     if difference == "inputs":
         cluster.args["plan"]["pool"]["input_shape"] = [99]
     before = cluster.running["shop"]
@@ -228,8 +244,14 @@ def test_a_namesake_with_other_models_and_another_route_or_input_replaces_nothin
     assert (list(cluster.running), cluster.running["shop"]) == (["shop", "default"], before)
 
 
-@pytest.mark.parametrize(("others", "is_update"), [([], True), (["a"], True), (["a", "b"], False)])
-def test_a_service_of_public_models_is_updated_if_most_classes_stay(shop, cluster, clone, others, is_update):
+@pytest.mark.parametrize(
+    ("others", "is_strict", "is_update"),
+    [([], True, True), (["a"], True, True), (["a", "b"], True, False), (["a", "b"], False, True)],
+)
+def test_a_service_of_public_models_is_updated_unless_a_strict_project_has_other_classes(
+    shop, cluster, clone, others, is_strict, is_update
+):
+    edit(shop, service={"strict_target": is_strict})
     pool = cluster.args["plan"]["pool"]
     pool["classes"] += others
     for member in pool["members"]:
@@ -241,8 +263,7 @@ def test_a_service_of_public_models_is_updated_if_most_classes_stay(shop, cluste
 
 
 def test_two_similar_projects_that_run_side_by_side_each_update_their_own(shop, cluster, clone):
-    other = clone(shop)
-    change_models(other)
+    other = look_alike(shop, clone)
     cluster.serve_run(coe.open(other), name="default")
     before = cluster.running["shop"]
 
