@@ -33,7 +33,7 @@ FIRST_REPORT_S = 15.0
 """The time within which an autoscaler that has just started reports its state."""
 HELD_CPUS = 0.01
 """Any reservation keeps a node from counting as idle."""
-LACKS_V2 = "Ray's autoscaler v2 is not running: v1 ignores labels, and may rent another type"
+LACKS_V2 = "Ray's autoscaler v2 has not reported: v1 ignores labels, and may rent another type"
 
 
 class _Tenant:
@@ -76,15 +76,16 @@ def _tenant(options: dict[str, Any]) -> Iterator[Any]:
 
 def _state_before_request(offer: Offer, selector: dict[str, str], *, is_strict: bool) -> AutoscalerState:
     """Return the autoscaler's state. If a request for a node could rent another type, warn or raise `Unavailable`."""
+    risk = f"the cluster has no free {offer.node_type}, and {LACKS_V2}"
     deadline_s = time.monotonic() + FIRST_REPORT_S
-    while (autoscaler := read_autoscaler()) is None and not _has_free_node(offer, selector):
-        if time.monotonic() > deadline_s:
-            risk = f"the cluster has no free {offer.node_type}, and {LACKS_V2}"
-            if is_strict:
-                raise Unavailable(f"{risk}. Nothing was rented. {_apply_files(offer)}")
 
+    while (autoscaler := read_autoscaler()) is None and not _has_free_node(offer, selector):
+        if not is_strict:
             log.warning("%s. To rent nothing then, write `strict_target: true` under `service` in coe.yaml.", risk)
             break
+
+        if time.monotonic() > deadline_s:
+            raise Unavailable(f"{risk}. Nothing was rented. {_apply_files(offer)}")
         time.sleep(POLL_S)
     return autoscaler or AutoscalerState()
 

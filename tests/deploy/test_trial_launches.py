@@ -1,8 +1,12 @@
-"""Which failed launches end a trial."""
+"""Which failed launches end a trial, and what it does if no autoscaler reports."""
+
+from unittest import mock
 
 import pytest
 
+import coe
 from coe.cluster.autoscaler import AutoscalerState, GroupState
+from coe.deploy import trial_node
 from coe.deploy.trial_node import failed_group
 
 pytestmark = pytest.mark.slow
@@ -30,3 +34,32 @@ def failing(name, labels=None, at_s=100.0, *, booting=0, starting=()):
 )
 def test_only_a_failure_of_its_own_request_ends_a_trial(before, now, expected):
     assert failed_group("g6.xlarge", L4, before, now) == expected
+
+
+@pytest.fixture
+def clock(monkeypatch):
+    """The clock of a trial on a cluster without a free node, whose autoscaler never reports."""
+    clock = mock.Mock()
+    clock.monotonic = lambda: sum(call.args[0] for call in clock.sleep.call_args_list)
+
+    monkeypatch.setattr(trial_node, "time", clock)
+    monkeypatch.setattr(trial_node, "read_autoscaler", lambda: None)
+    monkeypatch.setattr(trial_node, "_has_free_node", lambda *_: False)
+    return clock
+
+
+def state_before_request(*, is_strict):
+    return trial_node._state_before_request(coe.machines(["aws/g6.xlarge"]).offer("g6.xlarge"), L4, is_strict=is_strict)
+
+
+def test_without_a_report_a_trial_warns_and_goes_on_at_once(clock, caplog):
+    assert state_before_request(is_strict=False) == AutoscalerState()
+    assert clock.monotonic() == 0
+    assert "strict_target: true" in caplog.text
+
+
+def test_a_strict_trial_waits_for_a_first_report_and_then_rents_nothing(clock):
+    with pytest.raises(coe.Unavailable, match="Nothing was rented"):
+        state_before_request(is_strict=True)
+
+    assert clock.monotonic() >= trial_node.FIRST_REPORT_S
