@@ -5,6 +5,7 @@ Unlike the sample of `coe.members.checks.self_check`, this row is written to no 
 
 from __future__ import annotations
 
+import logging
 import re
 from collections.abc import Callable, Iterator
 from contextlib import ExitStack, contextmanager, suppress
@@ -30,6 +31,8 @@ from coe.types.tables import PredictionTable
 from coe.utils import capabilities
 from coe.utils.event_loop import outside_event_loop
 from coe.utils.private_api import route_in_separate_loop
+
+log = logging.getLogger("coe")
 
 Predict = Callable[[NDArray[Any]], NDArray[Any]]
 
@@ -79,32 +82,38 @@ def _await_reply(handle: DeploymentHandle, response: DeploymentResponse, plan: P
         return response.result(timeout_s=ANSWER_S)
     except TimeoutError:
         if not plan.workload.restarts_hung_replicas:
+            _warn_of_hang(handle)
             raise
 
     _wait_for_calls(handle)
     return response.result(timeout_s=CALL_S)
 
 
+def _warn_of_hang(handle: DeploymentHandle) -> None:
+    """Warn of a test query without a reply, unless the model has yet to start."""
+    name = handle.deployment_name
+    if running_replicas(handle.app_name).get(name):
+        log.warning("%s did not answer a test query within %g s, so it may be hung. %s", name, ANSWER_S, RESTART_TIP)
+
+
 @outside_event_loop
 def wait_for_hung_replicas(application: str, plan: Plan, notify: Callable[[str], None]) -> None:
-    """Wait until no replica is stuck in a call, or only warn if the plan restarts none.
+    """Wait until no replica is stuck in a call, if the plan restarts such replicas.
 
     Ray Serve calls a hung replica healthy until its watchdog's limit.
     """
+    if not plan.workload.restarts_hung_replicas:
+        return
+
     if not ray.is_initialized():  # a handle would start a cluster of its own
         return
 
     with _model_handles(application, plan) as handles:
         for placement, handle in handles:
-            if _wait_for_calls(handle, CALL_S):
-                continue
-
-            suspicion = f"a call to {placement.label} has not returned"
-            if plan.workload.restarts_hung_replicas:
+            if not _wait_for_calls(handle, CALL_S):
+                suspicion = f"a call to {placement.label} has not returned"
                 notify(f"{suspicion}; waiting until it does, or its replica is replaced")
                 _wait_for_replacements(handle)
-            else:
-                notify(f"warning: {suspicion} within {CALL_S:g} s, so its replica may be hung. {RESTART_TIP}")
 
 
 def _wait_for_calls(handle: DeploymentHandle, timeout_s: float | None = None) -> bool:

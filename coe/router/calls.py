@@ -614,7 +614,7 @@ class TierCaller:
 
         is_missing = is_lost or isinstance(error, NoReplica | Unavailable)
         self._diagnosis.models[member].on_fault(now_s, MODEL_MISSING if is_missing else MODEL_FAILED)
-        if is_lost:
+        if is_lost and self._context.quarantines_items:
             items = (query.item for query in call.attempt.queries)
             self._quarantines[member].on_replica_lost(items, call.start_s, now_s)
 

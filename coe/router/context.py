@@ -110,6 +110,8 @@ class RouterContext:
     """Whether a query fails instead of getting an answer that a missing vote or tier could have changed."""
     waits_for_slow_calls: bool = False
     """Whether the last tier's calls may outlast the SLO. See `coe.router.calls`."""
+    quarantines_items: bool = False
+    """Whether an item that hangs a model is kept from it. See `coe.router.quarantine`."""
     outages: Sequence[VoterOutage] = ()
     """The plan's responses to the loss of a voter."""
     is_starting: Callable[[], bool] = bool

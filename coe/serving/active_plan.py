@@ -285,6 +285,7 @@ class ActivePlan:
             hedge_after=plan.workload.hedge_after,
             rejects_degraded=plan.workload.rejects_degraded,
             waits_for_slow_calls=plan.workload.waits_for_slow_calls,
+            quarantines_items=plan.workload.restarts_hung_replicas,
             outages=plan.outages,
             is_starting=self._is_starting,
             batch_bytes=_max_batch_bytes(),

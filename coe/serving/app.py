@@ -172,14 +172,15 @@ class _ApplicationBuilder:
         """Return the deployment that runs a placement's models, or that calls a model which runs elsewhere."""
         plan = self.args.plan
         if placement.api is None:
-            deployment = self._model_deployment(MemberReplica, placement)
+            restarts_if_hung = plan.workload.restarts_hung_replicas
+            deployment = self._model_deployment(MemberReplica, placement, restarts_on=[restarts_if_hung])
             return deployment.bind(
                 plan.pool,
                 placement,
                 plan.python_path,
                 plan.device(placement),
                 longest_slo_s(plan),
-                restarts_if_hung=plan.workload.restarts_hung_replicas,
+                restarts_if_hung=restarts_if_hung,
             )
 
         price = plan.api(placement.api)

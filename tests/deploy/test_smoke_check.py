@@ -1,10 +1,16 @@
-"""The exception that a message of Ray's is about."""
+"""The exception that a message of Ray's is about, and a deployment's wait for a hung replica."""
 
 from __future__ import annotations
 
+from contextlib import nullcontext
+from unittest import mock
+
 import pytest
 
+from benchmarks.service.disturbances.virtual import with_workload
+from coe.deploy import smoke_check
 from coe.deploy.smoke_check import exception_in
+from tests.serving.test_hosted import planned
 
 TRACEBACK = """\x1b[36mray::ServeReplica:shop:small@here.handle_request()\x1b[39m (pid=77, ip=127.0.0.1)
   File "/srv/records.py", line 2, in <listcomp>
@@ -24,3 +30,23 @@ json.decoder.JSONDecodeError: Expecting value: line 1 column 1 (char 0)
 )
 def test_the_exception_is_found(message: str, exception: str) -> None:
     assert exception_in(message) == exception
+
+
+@pytest.mark.parametrize(("restarts", "waits_s"), [(False, []), (True, [smoke_check.CALL_S, None])])
+def test_a_deployment_waits_for_a_running_call_only_if_its_replica_would_be_restarted(monkeypatch, restarts, waits_s):
+    plan = with_workload(planned(), restarts_hung_replicas=restarts)
+    handle = mock.Mock(deployment_name="small")
+    waited_s = []
+
+    def wait_for_calls(_handle, timeout_s=None):
+        waited_s.append(timeout_s)
+        return timeout_s is None
+
+    monkeypatch.setattr(smoke_check.ray, "is_initialized", lambda: True)
+    monkeypatch.setattr(smoke_check, "_model_handles", lambda *_: nullcontext([(plan.placements[0], handle)]))
+    monkeypatch.setattr(smoke_check, "running_replicas", lambda _: {"small": ["replica"]})
+    monkeypatch.setattr(smoke_check, "_wait_for_calls", wait_for_calls)
+
+    smoke_check.wait_for_hung_replicas("shop", plan, print)
+
+    assert waited_s == waits_s

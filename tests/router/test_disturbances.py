@@ -14,6 +14,7 @@ from coe.report.summarise import summarise
 from coe.report.views.text import render_text
 from coe.router.quarantine import MIN_HANG_S, QUARANTINE_S
 from coe.router.queries import Overloaded
+from coe.serving.active_plan import ActivePlan, ModelAccess
 from coe.serving.http.protocol import answer_headers, rejection_headers
 from coe.simulator.virtual_clock import run_virtually
 from coe.types import Cascade, Tier
@@ -33,10 +34,10 @@ def planned(*, waits=True):
     return with_workload(plan, waits_for_slow_calls=waits)
 
 
-def alone(*, waits=True, replicas=1):
+def alone(*, waits=True, replicas=1, **options):
     service = Service(ALONE)
     large = placement("large").model_copy(update={"replicas": replicas})
-    service.core = service.core_of(ALONE, [large], SLO_S, waits_for_slow_calls=waits)
+    service.core = service.core_of(ALONE, [large], SLO_S, waits_for_slow_calls=waits, **options)
     return service
 
 
@@ -140,7 +141,7 @@ def test_an_overdue_call_moves_to_another_replica():
 
 
 def test_an_item_that_hangs_two_replicas_in_turn_does_not_reach_the_third():
-    service = alone()
+    service = alone(quarantines_items=True)
     hangs = []
 
     async def model(where, batch):
@@ -164,3 +165,25 @@ def test_an_item_that_hangs_two_replicas_in_turn_does_not_reach_the_third():
 
     service.faults["large"] = model
     run_virtually(talk())
+
+
+@pytest.mark.parametrize(("restarts", "expected"), [(False, 4), (True, 2)])
+def test_a_service_bars_an_item_only_if_it_restarts_hung_replicas(restarts, expected):
+    plan = with_workload(planned(), restarts_hung_replicas=restarts)
+    calls = Counter()
+
+    async def hang(where, _batch):
+        calls[where.member] += 1
+        await asyncio.sleep(MIN_HANG_S + 6)
+        raise ConnectionResetError
+
+    async def talk():
+        router = ActivePlan(plan, ModelAccess(hang), clock=asyncio.get_running_loop().time)
+        router.start()
+        for number in range(4):
+            await router.predict({f"q{number}": np.zeros(plan.pool.input_shape, np.float32)}, 10)
+            await asyncio.sleep(4 * MIN_HANG_S)
+        await router.close()
+
+    run_virtually(talk())
+    assert calls["large"] == expected

@@ -2,6 +2,7 @@
 
 import pytest
 
+from benchmarks.service.disturbances.virtual import with_workload
 from coe.cluster.nodes import HEAD, AnyNode, Matching
 from coe.serving import app
 from coe.serving.app import CascadeArgs, build
@@ -32,6 +33,18 @@ def test_new_example_values_restart_the_router_but_no_model(monkeypatch):
         deployments(plan.model_copy(update={"pool": pool}))
 
     assert [name for name, read in facts if facts.count((name, read)) == 1] == ["router", "router"]
+
+
+def test_a_change_of_hung_calls_reaches_the_running_replicas(monkeypatch):
+    facts = []
+    monkeypatch.setattr(app, "versioned", lambda deployment, *read: facts.append((deployment.name, read)) or deployment)
+
+    for restarts in (False, True):
+        small = deployments(with_workload(planned(), restarts_hung_replicas=restarts))["small"]
+        assert small.init_kwargs == {"restarts_if_hung": restarts}
+
+    restarted = {name for name, read in facts if facts.count((name, read)) == 1}
+    assert restarted == {placement.deployment for placement in planned().placements if placement.api is None}
 
 
 def test_each_deployment_gets_its_own_code_and_environment():

@@ -90,6 +90,18 @@ def test_slow_one_time_work_gets_a_warning_and_keeps_its_replica(service):
     assert replica.is_running()
 
 
+@pytest.mark.parametrize("service", [{}], indirect=True, ids=["defaults 1"])
+def test_the_key_that_the_warning_proposes_ends_a_hang(service):
+    replica = service.hang()
+
+    path = service.folder / "coe.yaml"
+    path.write_text(path.read_text().replace("service:\n", "service:\n  hung_calls: restart\n"))
+    service.run("up", "--local")
+
+    wait_until(service.answers)
+    wait_until(lambda: not replica.is_running())
+
+
 @pytest.mark.parametrize("service", [{"defaults": 2}], indirect=True, ids=["defaults 2"])
 def test_a_deployment_waits_until_a_hung_replica_is_replaced(service):
     replica = service.hang()
