@@ -24,7 +24,7 @@ from coe.project.folder import ProjectFolder
 from coe.project.layout import SERVICE_INDEX
 from coe.project.ledgers import read_store_index
 from coe.project.recognition import Match, Recognizer
-from coe.project.running import running
+from coe.project.running import STATE, running
 from coe.project.served_plan import last_served
 from coe.project.services import (
     Service,
@@ -77,7 +77,7 @@ class Identity:
         service: Its entry on the head node.
         served: Its application, if that is running.
         relatives: The other applications that serve this project, or may do so.
-        others: The names of all other applications on the cluster.
+        others: The other applications that may have an entry in the project's indexes. This service replaces none.
         predecessor: The service on another cluster whose history it continues, in the command that finds this out.
     """
 
@@ -118,8 +118,11 @@ def resolve_service(project: ProjectFolder, intent: Intent) -> Identity:
     project_name = served_names[0] if has_index and project.name not in served_names else project.name
 
     index = _read_head_index(project_name) if has_index else ServiceIndex()
+    indexed = _indexed_applications(project_name, applications, matches)
     known = [entry for entry in index.services if entry.cluster == cluster or not is_reachable(entry.cluster)]
-    name = command_application.get() or _choose_application(project, project_name, ours, applications, known, intent)
+    name = command_application.get() or _choose_application(
+        project, project_name, ours, applications, indexed, known, intent
+    )
 
     service = Service(
         project=project_name,
@@ -129,7 +132,7 @@ def resolve_service(project: ProjectFolder, intent: Intent) -> Identity:
     )
     relatives = {other: applications[other] for other, match in matches.items() if match and other != name}
     is_strangers = matches.get(name) is Match.FOLDER_NAME and name not in ours
-    others = frozenset(other for other in applications if other != name or is_strangers)
+    others = indexed if is_strangers else indexed - {name}
 
     if intent.action == "deploy" and matches.get(name) is Match.VERSION and not command_application.get():
         _warn_of_guess(name, intent)
@@ -200,6 +203,14 @@ def _match_applications(
     return {name: recognizer.match(name, served) for name, served in applications.items()}
 
 
+def _indexed_applications(
+    project_name: str, applications: Mapping[str, Served], matches: Mapping[str, Match]
+) -> frozenset[str]:
+    """Return the applications that the project's entries can mean. Any other has only taken a free name."""
+    namesakes = {name for name, app in applications.items() if app.plan and app.plan["name"] == project_name}
+    return frozenset(namesakes | {name for name, match in matches.items() if match})
+
+
 def _accept(
     project: ProjectFolder, applications: Mapping[str, Served], matches: Mapping[str, Match], intent: Intent
 ) -> list[str]:
@@ -244,6 +255,7 @@ def _choose_application(
     project_name: str,
     ours: Mapping[str, Served],
     applications: Mapping[str, Served],
+    indexed: frozenset[str],
     known: list[Service],
     intent: Intent,
 ) -> str:
@@ -254,7 +266,7 @@ def _choose_application(
     # Staging does not stand in for a production service that has been stopped, or that a new cluster still lacks.
     has_only_additional = ours.keys() <= additional
     lacks_first = intent.action == "deploy" and has_only_additional and all(entry.is_additional for entry in known)
-    has_stopped_default = any(entry.has_default_name for entry in stopped)
+    has_stopped_default = any(entry.has_default_name and entry.application not in indexed for entry in known)
 
     if any(is_default_name(name, project_name) for name in ours):
         return _choose_among(ours, project_name, intent)
@@ -415,4 +427,15 @@ def _enter_earlier_service(project: ProjectFolder, identity: Identity, intent: I
 def _write_local_entry(project: ProjectFolder, service: Service) -> None:
     with suppress(OSError, CoeError):  # a read-only folder
         project.cache.make_folder()
+        _forget_replaced_head(project, service)
         add_to_index(project.cache.folder, service)
+
+
+def _forget_replaced_head(project: ProjectFolder, service: Service) -> None:
+    """Delete the state of `coe up` if a service inherits it with a dead address, to which later commands would go."""
+    entries = read_index(project.cache.folder).services
+    is_heir = any(entry.subfolder == service.subfolder and entry.id != service.id for entry in entries)
+
+    state = running(project)
+    if is_heir and state is not None and state.where == "cluster" and not is_reachable(state.address):
+        project.cache.path(STATE).unlink()

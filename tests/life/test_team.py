@@ -77,3 +77,22 @@ def test_a_stale_clone_on_a_replaced_head_loses_no_release(team, keeps_address):
 
     team.roll_back("production", 1)
     assert len(team.services["production"].versions) == 2
+
+
+@pytest.mark.parametrize("keeps_address", [True, False])
+def test_a_service_keeps_its_releases_if_another_project_takes_its_name_on_a_new_head(team, keeps_address):
+    team.start(has_name=False, only=("production", "desk"))
+
+    team.replace_head("production", 0, keeps_address, is_reversed=True)
+
+    team.roll_back("production", 0)
+
+
+def test_after_serve_run_on_a_new_head_no_command_goes_to_that_of_coe_up(team):
+    team.start(has_name=True, only=("production",))
+    team.up("production", 0, resumes=False)
+
+    team.replace_head("production", 0, keeps_address=False, is_reversed=False)
+
+    team.query_and_report("production", 0)
+    team.stop_and_start("production", 0)

@@ -119,6 +119,22 @@ def test_down_stops_one_service_and_staging_never_stands_in_for_production(shop,
     assert list(cluster.running) == ["shop"]
 
 
+def test_a_stopped_service_keeps_its_releases_if_another_application_takes_its_name(checked, cluster, tmp_path):
+    folder = shutil.copytree(checked, tmp_path / "shop")
+    cluster.serve_run(coe.open(folder))
+    cluster.serve_run(coe.open(folder), name="staging", route_prefix="/staging")
+    staging = cluster.running["staging"]
+
+    run(folder, "down", "--name", "default", "--address", ADDRESS)
+    desk = shutil.copytree(checked, tmp_path / "desk")
+    change_models(desk)
+    cluster.serve_run(coe.open(desk), route_prefix="/desk")
+
+    cluster.serve_run(with_notes(folder, "new"))
+    assert (list(cluster.running), cluster.running["staging"]) == (["staging", "default", "shop"], staging)
+    assert numbers(folder) == [1, 2]
+
+
 def test_up_and_down_mean_the_application_at_the_projects_route(checked, cluster, tmp_path):
     folder = shutil.copytree(checked, tmp_path / "shop")
     for name in ("production", "staging"):
