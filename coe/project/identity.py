@@ -108,7 +108,8 @@ def resolve_service(project: ProjectFolder, intent: Intent) -> Identity:
     intent = replace(intent, is_strict=project.file.has_strict_target)
     cluster = head_node.address()
     applications = {name: app.for_project(project.name) for name, app in served_plans.served_applications().items()}
-    recognizer = Recognizer(project, intent.read_pool, intent.route_prefix or stated_route(project))
+    route_prefix = intent.route_prefix or stated_route(project)
+    recognizer = Recognizer(project, intent.read_pool, route_prefix, is_deploying=intent.action == "deploy")
     matches = _match_applications(project, recognizer, applications, cluster)
     ours = {name: applications[name] for name in _accept(project, applications, matches, intent)}
 
