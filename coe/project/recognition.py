@@ -122,8 +122,9 @@ class Recognizer:
         if self._pool is None:
             return has_model_name and has_route
 
-        # Public models are often named after their checkpoints, so their names change with them.
         is_strict = self._project.file.has_strict_target
+
+        # Public models are often named after their checkpoints, so their names change with them.
         are_public = not (_own_models(pool["members"]) and self._digests(self._pool.members))
         if are_public:
             shared = set(pool["classes"]) & set(self._pool.classes)  # a new version may add, drop or rename a class
