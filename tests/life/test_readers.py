@@ -114,15 +114,26 @@ def checked(world):
     return folder, {name: read(folder) for name, read in READERS.items()}
 
 
+def delete_caches(folder):
+    for path in (folder / ".coe" / name for entry in ENTRIES if entry.role == "cache" for name in entry.paths):
+        if path.name != "readings":  # its note returns only when the models run again
+            with suppress(FileNotFoundError):
+                shutil.rmtree(path) if path.is_dir() else path.unlink()
+
+
 @pytest.mark.parametrize("has_caches", [True, pytest.param(False, marks=pytest.mark.long)])
 @pytest.mark.parametrize("obstacle", [read_only, full_disk, held_lock])
 def test_every_reader_works(world, checked, obstacle, has_caches):
     folder, expected = checked
+    if not has_caches:
+        # Until a check has stored the baseline's inputs again, any report takes the plan's baseline, with its note.
+        world.restore("checked")
+        delete_caches(folder)
+        expected = expected | {name: READERS[name](folder) for name in ("coe report", "report")}
+
     world.restore("checked")
-    for path in (folder / ".coe" / name for entry in ENTRIES if entry.role == "cache" for name in entry.paths):
-        if not has_caches and path.name != "readings":  # its note returns only when the models run again
-            with suppress(FileNotFoundError):
-                shutil.rmtree(path) if path.is_dir() else path.unlink()
+    if not has_caches:
+        delete_caches(folder)
 
     with obstacle(folder):
         for name, read in READERS.items():
