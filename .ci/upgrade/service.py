@@ -19,7 +19,12 @@ from worker import run_checked
 
 MODELS = """
 import os
+import time
 import numpy as np
+
+# The report has a start-up only if the router sees a model that is still loading.
+if "RAY_RAYLET_PID" in os.environ:
+    time.sleep(15)
 
 def cheap(images):
     red = np.array([image.getpixel((0, 0))[0] for image in images]) / 255
