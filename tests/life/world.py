@@ -8,6 +8,7 @@ from __future__ import annotations
 import asyncio
 import contextvars
 import copy
+import fcntl
 import itertools
 import os
 import shutil
@@ -31,7 +32,7 @@ from coe.ledger import input_sample
 from coe.ledger.answered_sample import SETTLING_S
 from coe.ledger.input_sample import read_sample_files
 from coe.members.base import make_runner
-from coe.project import lock, on_cluster
+from coe.project import lock, on_cluster, services
 from coe.project.classifiers import service_record
 from coe.project.classifiers.live import recertify
 from coe.project.classifiers.serve import bench
@@ -235,6 +236,7 @@ class World:
             with (
                 mock.patch.multiple(lock, _holds=Counter(), _locks={}, time=no_waiting),
                 mock.patch.object(head_folder, "time", no_waiting),
+                mock.patch.object(services, "fcntl", SimpleNamespace(flock=_lock_or_interrupt, LOCK_EX=fcntl.LOCK_EX)),
                 mock.patch.object(service_record, "_open_records", {}),
                 suppress(Interruption),
             ):
@@ -325,6 +327,13 @@ class World:
             ended_s=self.now_s,
             answers=answers,
         )
+
+
+def _lock_or_interrupt(descriptor: int, operation: int) -> None:
+    try:
+        fcntl.flock(descriptor, operation | fcntl.LOCK_NB)
+    except BlockingIOError:
+        raise Interruption from None
 
 
 def _after_writes(writes: int, action: Callable[[], None]) -> AbstractContextManager[None]:
