@@ -35,6 +35,7 @@ class Reader:
         self.printed: dict[str, str] = {}
 
         self._settings = {"PATH": f"{BIN}:{os.environ['PATH']}", "COE_AGREE": "1", "no_proxy": "*", **BUSY_MACHINE}
+        self._settings["PYTHONUNBUFFERED"] = "1"  # stdout and stderr keep the order that they have in a terminal
         inherited = {name: value for name, value in os.environ.items() if not name.startswith("RAY_")}
         self._environment = inherited | self._settings | {"HOME": str(home), "RAY_TMPDIR": str(home)}
 
