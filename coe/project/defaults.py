@@ -95,6 +95,7 @@ TABLES: dict[int, tuple[Default, ...]] = {
         Default("service.hung_calls", "restart", "Replaces a replica whose call never returns."),
         Default("service.strict_uploads", True, "Uploads only planned models, and none with withheld data."),
         Default("service.strict_target", True, "Refuses a command that could hit the wrong target."),
+        Default("service.cancellable_updates", True, "Lets a rollback end a waiting update.", _is_any_project),
         Default("service.shared_pin", True, "Keeps a rollback in every clone."),
         Default("service.ledger.history_days", 90, "Deletes exported live queries after 90 days."),
         Default("service.billing.split", "work", "Charges each team for the work that it caused.", _is_any_project),

@@ -208,6 +208,10 @@ class ServiceSettings(FrozenModel):
     type. By default, such a command warns and continues. Without a `name`, also compare inputs and classes to
     recognize the project's service.
     """
+    cancellable_updates: bool = False
+    """Let a rollback or `coe down` end an update that is waiting for replicas or nodes. By default, they wait for
+    it.
+    """
     shared_pin: bool = False
     """After a rollback, `coe up` keeps the restored release in every clone. By default, other clones only warn."""
 

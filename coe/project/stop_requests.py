@@ -9,9 +9,10 @@ import os
 import socket
 import time
 from collections.abc import Callable, Iterator
-from contextlib import contextmanager, suppress
+from contextlib import AbstractContextManager, contextmanager, nullcontext, suppress
 
 from coe.deploy import local_cluster
+from coe.deploy.cancellation import cancellable
 from coe.deploy.reachability import is_reachable
 from coe.errors import CoeError, Command, InvalidInput, Problem, command_application
 from coe.project.folder import ProjectFolder, locked, log
@@ -61,7 +62,7 @@ def check_cluster_choice(project: ProjectFolder, address: str | None, *command: 
 
 @contextmanager
 def locked_ahead(project: ProjectFolder, address: str | None, *command: str) -> Iterator[None]:
-    """Take the project's lock. If an update of the command's own service holds it, that ends at its next wait."""
+    """Take the project's lock. A cancellable update of the command's own service releases it at its next wait."""
     purpose = " ".join(["coe", *command])
     with try_lock(project.cache.folder) as state:
         is_busy = state is LockState.BUSY
@@ -77,6 +78,11 @@ def locked_ahead(project: ProjectFolder, address: str | None, *command: str) -> 
     finally:
         if is_busy:
             path.unlink(missing_ok=True)
+
+
+def obey_requests(project: ProjectFolder, find_requester: Callable[[], str]) -> AbstractContextManager[None]:
+    """Enclose an update, which another command can end if the project sets `cancellable_updates`."""
+    return cancellable(find_requester) if project.file.service.cancellable_updates else nullcontext()
 
 
 def watch_requests(project: ProjectFolder) -> Callable[[], str]:

@@ -38,6 +38,7 @@ RELEASED = {
         "service.hung_calls": "restart",
         "service.strict_uploads": True,
         "service.strict_target": True,
+        "service.cancellable_updates": True,
         "service.shared_pin": True,
         "service.ledger.history_days": 90,
         "service.billing.split": "work",
@@ -166,7 +167,7 @@ def test_a_gateway_gets_no_key_of_classifiers():
     keys = {"models": {"large": {"openai": "gpt-5.5"}}, "routes": {"chat": {}}}
 
     assert parse(defaults=2, **keys).models == keys["models"]
-    assert {path[-1] for path in missing_defaults(keys, 2)} == {"split", "restricted"}
+    assert {path[-1] for path in missing_defaults(keys, 2)} == {"cancellable_updates", "split", "restricted"}
 
 
 @pytest.mark.parametrize(

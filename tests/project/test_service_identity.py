@@ -3,10 +3,13 @@
 import re
 import shutil
 import threading
+import time
+from types import SimpleNamespace
 
 import pytest
 
 import coe
+from coe.deploy import head_folder
 from coe.deploy.cancellation import raise_if_cancelled
 from coe.project import rollout
 from coe.project.classifiers.serve.deployment import resolve_for_deployment
@@ -386,6 +389,7 @@ def test_nothing_is_recommended_from_a_checkout_that_differs_from_the_service(sh
 
 @pytest.mark.parametrize("command", ["rollback", "down"])
 def test_another_clone_ends_an_update_that_is_waiting(shop, cluster, clone, command):
+    edit(shop, service={"cancellable_updates": True})
     other = coe.open(clone(shop))
     actions = {
         "rollback": lambda: other.up(address=ADDRESS, rollback=True),
@@ -406,3 +410,27 @@ def test_another_clone_ends_an_update_that_is_waiting(shop, cluster, clone, comm
     second.join(60)
 
     assert not cluster.running if command == "down" else served_notes(cluster) is None
+
+
+def test_a_rollback_lets_an_update_finish_by_default(shop, cluster, clone, monkeypatch):
+    other = coe.open(clone(shop))
+    rollback = threading.Thread(target=lambda: other.up(address=ADDRESS, rollback=True))
+    has_asked = threading.Event()
+
+    def wait_for_lock(seconds):
+        has_asked.set()
+        time.sleep(seconds)
+
+    def wait_for_nodes():
+        cluster.wait = lambda: None
+        rollback.start()
+        assert has_asked.wait(60)
+        raise_if_cancelled()
+
+    monkeypatch.setattr(head_folder, "time", SimpleNamespace(sleep=wait_for_lock))
+    cluster.wait = wait_for_nodes
+    with_notes(shop, "slow").up(address=ADDRESS)
+    rollback.join(60)
+
+    assert has_asked.is_set()
+    assert served_notes(cluster) is None

@@ -22,7 +22,6 @@ from functools import cached_property, partial
 
 from coe.deploy import service
 from coe.deploy.blueprint import Blueprint
-from coe.deploy.cancellation import cancellable
 from coe.deploy.deployment_access import absent_applications, warn_of_absent_applications
 from coe.deploy.served_plans import is_ready_with, wait_for_outcome
 from coe.errors import Unavailable, command_application
@@ -55,7 +54,7 @@ from coe.project.other_applications import announce_start, announce_update, warn
 from coe.project.release_files import delete_unused_files
 from coe.project.rollout import packages
 from coe.project.running import Where
-from coe.project.stop_requests import watch_requests
+from coe.project.stop_requests import obey_requests, watch_requests
 from coe.serving.app import CascadeArgs
 from coe.types import Plan, Pool
 from coe.utils.capabilities import warn_of_public_apis
@@ -116,7 +115,7 @@ def locked_service(
             )
             return "" if is_futile else requester
 
-        stack.enter_context(cancellable(find_requester))
+        stack.enter_context(obey_requests(project, find_requester))
         with _checking(entrance, notify):
             _settle_submission(project, entrance, record.identity, notify)
         yield record
