@@ -232,7 +232,7 @@ def _accept(
     if same:
         return same
 
-    route = stated_route(project)
+    route = stated_route(project) if intent.is_strict else None  # scripts for 0.10.0 may move a service from a copy
     candidates = [] if intent.is_builder else matching(Match.COPY)
     copies = [name for name in candidates if route in (None, applications[name].route_prefix)]
     return copies or (matching(Match.FOLDER_NAME) if intent.action == "read" else [])

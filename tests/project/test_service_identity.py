@@ -297,6 +297,24 @@ def test_serve_run_starts_a_copied_folder_beside_the_original(shop, cluster):
     assert f"shop instead, use: serve run coe.serve:app --address {ADDRESS} --name shop --non-blocking" in said
 
 
+@pytest.mark.parametrize(
+    ("keys", "routes"),
+    [
+        ({}, {"shop": "/trial"}),
+        ({"service": {"strict_target": True}}, {"shop": "/", "trial": "/trial"}),
+        ({"name": "trial"}, {"shop": "/", "trial": "/trial"}),
+    ],
+)
+def test_up_in_a_copy_with_another_route_moves_the_original_only_by_default(shop, cluster, keys, routes):
+    trial = shutil.copytree(shop, shop.with_name("trial"))
+    edit(trial, **keys | {"service": {"route_prefix": "/trial", **keys.get("service", {})}})
+
+    said = up(trial).stderr
+
+    assert {name: entry["route_prefix"] for name, entry in cluster.running.items()} == routes
+    assert ("moving it from / to /trial" in said) == (not keys)
+
+
 def test_an_additional_service_has_its_own_part_of_the_store(shop, cluster, tmp_path):
     edit(shop, service={"ledger": {"parquet": str(tmp_path / "store")}})
     up(shop)
