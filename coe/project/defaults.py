@@ -95,6 +95,7 @@ TABLES: dict[int, tuple[Default, ...]] = {
         Default("service.hung_calls", "restart", "Replaces a replica whose call never returns."),
         Default("service.strict_uploads", True, "Uploads only planned models, and none with withheld data."),
         Default("service.strict_target", True, "Refuses a command that could hit the wrong target."),
+        Default("service.strict_rounds", True, "Spends no test if the machine fails to train a student."),
         Default("service.cancellable_updates", True, "Lets a rollback end a waiting update.", _is_any_project),
         Default("service.shared_pin", True, "Keeps a rollback in every clone."),
         Default("service.ledger.history_days", 90, "Deletes exported live queries after 90 days."),

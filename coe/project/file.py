@@ -208,6 +208,10 @@ class ServiceSettings(FrozenModel):
     type. By default, such a command warns and continues. Without a `name`, also compare inputs and classes to
     recognize the project's service.
     """
+    strict_rounds: bool = False
+    """End `coe sample --recertify` with an error before its test if a full disk, a lack of memory or a failed download
+    keeps it from retraining a student. By default, it warns and tests the other models.
+    """
     cancellable_updates: bool = False
     """Let a rollback or `coe down` end an update that is waiting for replicas or nodes. By default, they wait for
     it.

@@ -56,6 +56,10 @@ RECORD = "student.json"
 GENERATION = max(recipe.generation for recipe in RECIPES)
 
 
+class TransientFailure(str):
+    """The note on a student that the machine has failed to train for a live sample, but may train later."""
+
+
 class StudentRecord(FrozenModel):
     """The training record of a student, stored beside its files."""
 
@@ -156,7 +160,7 @@ def load_or_train_students(
         students_folder: The folder for the students, relative to the project.
 
     Raises:
-        Unavailable: scikit-learn is not installed, or the machine fails to train a student for a live sample.
+        Unavailable: scikit-learn is not installed.
     """
     for recipe in recipes:
         name = STUDENT + recipe.name
@@ -174,13 +178,14 @@ def load_or_train_students(
             try:
                 record = _train_and_replace(recipe, data, fingerprint, data.folder / folder)
             except Exception as error:
-                if students_folder == DRAFT_STUDENTS:
-                    _raise_if_transient(error, recipe, data.folder / STUDENTS)
-
                 # Any library may fail, as may the reference on synthetic rows. The other students may still do.
-                if not isinstance(error, CoeError):
+                is_draft = students_folder == DRAFT_STUDENTS
+                is_transient = is_draft and _is_transient(error, recipe, data.folder / STUDENTS)
+                if not (is_transient or isinstance(error, CoeError)):
                     log.warning("training %s failed", name, exc_info=error)
-                yield f"{name} was not trained ({type(error).__name__}): {' '.join(str(error).split())[:300]}"
+
+                note = f"{name} was not trained ({type(error).__name__}): {' '.join(str(error).split())[:300]}"
+                yield TransientFailure(note) if is_transient else note
                 continue
             finally:
                 progress(f"training {name}", 1, 1)
@@ -192,17 +197,12 @@ def load_or_train_students(
             yield f"{name} was not trained: {record.unsuitable}."
 
 
-def _raise_if_transient(error: Exception, recipe: Recipe, current_students: Path) -> None:
-    """Stop before a test spends live queries on a cascade that lacks a student only for now."""
+def _is_transient(error: Exception, recipe: Recipe, current_students: Path) -> bool:
+    """Return whether a student is missing only for now."""
     trained = {path.parent.name for path in current_students.glob(f"*/{RECORD}")}
     if trained and recipe.name not in trained:  # the machine may always lack internet access, or the memory for it
-        return
-
-    if is_machine_failure(error) or isinstance(error, Unavailable):
-        raise Unavailable(
-            f"{STUDENT}{recipe.name} was not trained ({type(error).__name__}: {error}). No queries or error budget "
-            "were spent. Fix this and repeat the command, or list only other recipes under `students` in coe.yaml"
-        ) from error
+        return False
+    return is_machine_failure(error) or isinstance(error, Unavailable)
 
 
 def _label_outputs(data: TrainingSet) -> LabelOutputs | None:

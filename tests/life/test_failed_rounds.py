@@ -5,6 +5,7 @@ import shutil
 from unittest import mock
 
 import pytest
+import yaml
 
 import coe
 from coe.project.classifiers.live.data_key import with_data
@@ -13,7 +14,7 @@ from coe.students.recipe import UnsuitableModel
 from coe.students.sentence_encoder import SentenceEncoder
 from tests.life.machine import ROUND
 from tests.life.test_readers import full_disk
-from tests.life.world import edit_settings
+from tests.life.world import edit_settings, read_settings
 
 pytestmark = pytest.mark.slow
 
@@ -27,6 +28,7 @@ def spent_tests(folder):
 
 def test_a_round_can_be_repeated_once_the_disk_has_room(world):
     folder = world.start(has_student=True)
+    edit_settings(folder, "service", strict_rounds=True)
 
     with full_disk(folder / "coe-students"):
         result = world.run(folder, ROUND)
@@ -50,12 +52,56 @@ def test_a_round_can_be_repeated_once_the_disk_has_room(world):
 )
 def test_a_lack_of_resources_spends_nothing(world, monkeypatch, error):
     folder = world.start(has_student=True)
+    edit_settings(folder, "service", strict_rounds=True)
     monkeypatch.setattr(Ngrams, "train", mock.Mock(side_effect=error))
 
     result = world.run(folder, ROUND)
 
     assert (result.exit_code, spent_tests(folder)) == (1, 0)
     assert "student-ngrams was not trained" in result.error
+
+
+def start_with_a_search(world, **more_models):
+    """Return a deployed project with a student, whose cascade is not written."""
+    folder = world.start(has_student=True)
+    settings = read_settings(folder)
+    del settings["cascade"]
+    settings["models"] |= more_models
+    settings["timings"] |= {name: {"core": {1: "2 ms"}} for name in more_models}
+    (folder / "coe.yaml").write_text(yaml.safe_dump(settings))
+
+    assert world.run(folder, "up").exit_code == 0
+    world.send_traffic()
+    return folder
+
+
+def test_by_default_a_round_without_any_student_exits_with_0_and_spends_nothing(world, caplog):
+    folder = start_with_a_search(world)
+
+    with full_disk(folder / "coe-students"):
+        result = world.run(folder, ROUND)
+    assert (result.exit_code, spent_tests(folder)) == (0, 0)
+    assert "Keeping the running cascade" in result.text
+    assert "No space left" in caplog.text
+
+    assert "The round used" in world.run(folder, ROUND).text
+
+
+def test_by_default_a_round_warns_and_tests_the_other_models(world, monkeypatch, caplog):
+    folder = start_with_a_search(world, small="life_models:small")
+    monkeypatch.setattr(Ngrams, "train", mock.Mock(side_effect=MemoryError()))
+
+    result = world.run(folder, ROUND)
+
+    assert (result.exit_code, spent_tests(folder)) == (0, 1)
+    assert "strict_rounds: true" in caplog.text
+
+
+def test_by_default_a_written_cascade_without_its_student_is_invalid_and_spends_nothing(world, monkeypatch):
+    folder = world.start(has_student=True)
+    monkeypatch.setattr(Ngrams, "train", mock.Mock(side_effect=MemoryError()))
+
+    assert (world.run(folder, ROUND).exit_code, spent_tests(folder)) == (2, 0)
 
 
 def test_a_round_writes_through_a_link_to_the_settings(world):
@@ -72,6 +118,7 @@ def test_a_round_writes_through_a_link_to_the_settings(world):
 @pytest.mark.parametrize("error", [coe.Unavailable("no network"), MemoryError()], ids=["no network", "no memory"])
 def test_a_student_that_could_never_be_trained_does_not_end_a_round(world, monkeypatch, error):
     folder = world.start(has_student=True)
+    edit_settings(folder, "service", strict_rounds=True)
     settings = folder / "coe.yaml"
     settings.write_text(settings.read_text().replace("- ngrams\n", f"- ngrams\n- {SentenceEncoder.name}\n"))
     monkeypatch.setattr(SentenceEncoder, "train", train := mock.Mock(side_effect=error))

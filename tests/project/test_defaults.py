@@ -38,6 +38,7 @@ RELEASED = {
         "service.hung_calls": "restart",
         "service.strict_uploads": True,
         "service.strict_target": True,
+        "service.strict_rounds": True,
         "service.cancellable_updates": True,
         "service.shared_pin": True,
         "service.ledger.history_days": 90,

@@ -18,7 +18,7 @@ from numpy.typing import NDArray
 from coe.cascade.certify import CERTIFICATION_SPLIT
 from coe.cascade.search import SPLIT
 from coe.data.dataset import DataSet, content_hashes
-from coe.errors import InvalidInput, Problem
+from coe.errors import InvalidInput, Problem, Unavailable
 from coe.members.base import make_runner
 from coe.members.code import fingerprint
 from coe.members.devices.assignment import using_all_cores
@@ -33,13 +33,19 @@ from coe.project.classifiers.stages.reference_answers import reference_predictio
 from coe.project.classifiers.stages.round_files import StoredRound
 from coe.project.classifiers.stages.served_answers import ServedAnswers
 from coe.project.classifiers.stages.student_choice import StudentChoice
-from coe.project.folder import ProjectFolder, location
+from coe.project.folder import ProjectFolder, location, log
 from coe.project.reading import lock_reader
 from coe.students.cross_validation import out_of_fold_outputs
 from coe.students.derived import Float16
 from coe.students.recipe import Recipe, Targets, TrainingSet
 from coe.students.row_division import NO_FOLD, RowDivision, certification_rows_needed
-from coe.students.training import GENERATION, load_or_train_students, needs_training, stored_generations
+from coe.students.training import (
+    GENERATION,
+    TransientFailure,
+    load_or_train_students,
+    needs_training,
+    stored_generations,
+)
 from coe.types import BEST, IntArray, Member, Pool, Probabilities
 from coe.types.notes import Note, with_code
 from coe.types.pool import STUDENT, STUDENTS
@@ -234,6 +240,11 @@ class Distillation:
         outcome = dict(self._training_outcomes).get(recipe)
         return outcome if isinstance(outcome, str) else None
 
+    @property
+    def has_transient_failure(self) -> bool:
+        """Whether a student for a live sample is missing because the machine has failed."""
+        return any(isinstance(outcome, TransientFailure) for _, outcome in self._training_outcomes)
+
     def notes(self) -> Iterator[Note]:
         """Yield the warnings about students that were not trained, and about rows that the teacher did not answer."""
         failures = (outcome for _, outcome in self._training_outcomes if isinstance(outcome, str))
@@ -400,10 +411,24 @@ class Distillation:
                     ):
                         outcomes[recipe.name] = outcome
 
+            if isinstance(failure := outcomes.get(recipe.name), TransientFailure):
+                self._raise_or_warn(failure)
+
         if newer:
             names = ", ".join(recipe.name for recipe in newer)
             outcomes[""] = f"The stored students are kept. To try newer recipes too ({names}), delete {STUDENTS}/."
         return outcomes
+
+    def _raise_or_warn(self, failure: TransientFailure) -> None:
+        """With `strict_rounds`, stop before a test spends live queries on a cascade that lacks a student."""
+        if self._project.file.service.strict_rounds:
+            raise Unavailable(
+                f"{failure}\nNo queries or error budget were spent. Fix this and repeat the command, or list only "
+                "other recipes under `students` in coe.yaml"
+            )
+
+        tip = "To stop before the test in such a case, write `strict_rounds: true` under `service` in coe.yaml."
+        log.warning("%s\n%s", failure, tip)
 
     def _newer_than_stored(self, fingerprints: Mapping[Recipe, str]) -> list[Recipe]:
         """Return the unnamed recipes that were not on offer when the stored students were trained.
