@@ -3,6 +3,7 @@
 from __future__ import annotations
 
 import logging
+import os
 import re
 import unicodedata
 from collections.abc import Callable, Iterator
@@ -14,9 +15,10 @@ from typing import TYPE_CHECKING, TypeVar
 from coe.errors import command_application
 from coe.project.cache import ProjectCache, digest
 from coe.project.file import FILE, ProjectFile, read_project
+from coe.project.layout import STATE
 from coe.project.lock import LockState, hold_lock
 from coe.project.reading import Reader
-from coe.project.services import read_index
+from coe.project.services import Service, ServiceIndex, read_index
 from coe.project.upkeep import tidy, tidy_unless_busy
 from coe.types.base import NAME
 from coe.types.pool import STUDENTS
@@ -122,8 +124,18 @@ def recall_service(project: ProjectFolder, address: str | None = None) -> None:
     from coe.deploy import local_cluster
 
     if address is not None or command_application.get() or local_cluster.current(project.cache.folder) is None:
+        is_chosen = address or command_application.get() or os.environ.get("RAY_ADDRESS")
+        last_up = None if is_chosen or project.file.has_strict_target else _find_last_up(project, index)
+
         address = local_cluster.default_address() if address in (None, "auto") else address
-        project.cache.service = index.recall(project.name, address)
+        project.cache.service = last_up or index.recall(project.name, address)
+
+
+def _find_last_up(project: ProjectFolder, index: ServiceIndex) -> Service | None:
+    """Return the service of the last plain `coe up`, unless it has been stopped. Scripts for 0.10.0 mean that one."""
+    plain = [entry for entry in index.services if entry.has_default_name and not entry.is_additional]
+    last = max(plain, key=lambda entry: entry.up_s, default=None)
+    return last if last is not None and project.cache.for_service(last).path(STATE).exists() else None
 
 
 def service_name(project: ProjectFolder) -> str:

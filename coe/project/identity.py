@@ -21,10 +21,10 @@ from coe.deploy.flow import RAY_DEFAULT_NAME
 from coe.deploy.reachability import is_reachable
 from coe.errors import CoeError, Command, InvalidInput, Problem, command_application
 from coe.project.folder import ProjectFolder
-from coe.project.layout import SERVICE_INDEX
+from coe.project.layout import SERVICE_INDEX, STATE
 from coe.project.ledgers import read_store_index
 from coe.project.recognition import Match, Recognizer
-from coe.project.running import STATE, running
+from coe.project.running import running
 from coe.project.served_plan import last_served
 from coe.project.services import (
     Service,
@@ -400,7 +400,7 @@ def _is_additional(identity: Identity, known: list[Service]) -> bool:
 def _local_entry(project: ProjectFolder, service: Service, identity: Identity) -> Service:
     index = read_index(project.cache.folder)
     if (entry := index.find(service, is_reachable, identity.others)) is not None:
-        own = entry.model_dump(include={"subfolder", "deployed_from"})
+        own = entry.model_dump(include={"subfolder", "deployed_from", "up_s"})
         if entry.cluster == service.cluster:
             own["typed_address"] = service.typed_address or entry.typed_address
         return service.model_copy(update=own)
@@ -428,7 +428,8 @@ def _enter_earlier_service(project: ProjectFolder, identity: Identity, intent: I
 def _write_local_entry(project: ProjectFolder, service: Service) -> None:
     with suppress(OSError, CoeError):  # a read-only folder
         project.cache.make_folder()
-        _forget_replaced_head(project, service)
+        if project.file.has_strict_target:  # scripts for 0.10.0 may stop the earlier service once it is reachable
+            _forget_replaced_head(project, service)
         add_to_index(project.cache.folder, service)
 
 

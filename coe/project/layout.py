@@ -19,6 +19,7 @@ DRAFT = "draft"
 ROUNDS = "rounds.json"
 LAST_PIN = "last-pin.json"
 SERVICES = "services"
+STATE = "service.json"
 SERVICE_INDEX = "services.json"
 STOP_REQUEST = "stop.json"
 EMBEDDINGS = "embeddings"
@@ -31,7 +32,7 @@ HISTORY_FILE = f"{HISTORY_FOLDER}/rows.npz"
 _PER_SERVICE = (
     "ledger",
     "bench.json",
-    "service.json",
+    STATE,
     "served-plan.yaml",
     "observations.json",
     "ledger-load.json",
@@ -165,7 +166,7 @@ ENTRIES = (
         "Unless the service has a copy, queries and error budget can be spent twice",
     ),
     StoreEntry(
-        ("service.json", "foreground.json", "cluster.json"),
+        (STATE, "foreground.json", "cluster.json"),
         "record",
         "The running service and its local cluster",
         "`coe down` cannot stop them",

@@ -12,10 +12,9 @@ from coe.deploy import local_cluster
 from coe.errors import Command, InvalidInput
 from coe.project.file import FILE
 from coe.project.folder import ProjectFolder
+from coe.project.layout import STATE
 from coe.storage import files
 from coe.types import FrozenModel
-
-STATE = "service.json"
 
 Where = Literal["cluster", "local", "simulated", "gateway"]
 

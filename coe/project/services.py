@@ -45,6 +45,7 @@ class Service(FrozenModel):
         ledger_subfolder: The one that its routers write to. Up to release 0.10.0, all services shared one ledger.
         typed_address: The cluster's address as it was last given.
         deployed_from: In `.coe`, the project's folder at its own last deployment.
+        up_s: In `.coe`, the time at which `coe up` last deployed it.
     """
 
     id: str = ""
@@ -59,6 +60,7 @@ class Service(FrozenModel):
     ledger_subfolder: Subfolder = ""
     typed_address: str = ""
     deployed_from: str = ""
+    up_s: float = 0.0
 
     @property
     def has_default_name(self) -> bool:

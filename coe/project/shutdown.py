@@ -12,8 +12,9 @@ from coe.deploy import local_cluster
 from coe.deploy.reachability import is_reachable
 from coe.errors import Command, InvalidInput, Problem, Unavailable, command_application
 from coe.project.folder import Notify, recall_service
+from coe.project.layout import STATE
 from coe.project.on_cluster import collect, delete_expired_inputs, follow_environment
-from coe.project.running import STATE, RunningService, running
+from coe.project.running import RunningService, running
 from coe.project.stop_requests import check_cluster_choice, describe_process, locked_ahead
 
 if TYPE_CHECKING:
@@ -75,10 +76,16 @@ def _stop_application(project: ProjectFolder, address: str, notify: Notify) -> b
     from coe.deploy.head_folder import head_folder
     from coe.project.identity import Intent, resolve_service
 
+    recalled = running(project), project.cache.path(STATE)
+
     with connected(address), ExitStack() as stack:
         identity = resolve_service(project, Intent("change", lambda name: Command("down", "--name", name), address))
         service = identity.service
-        state = running(project)
+
+        # A service on another head may have inherited this one's files while its cluster was unreachable.
+        state, state_path = recalled
+        if state is None or (state.address, state.application) != (address, service.application):
+            state, state_path = running(project), project.cache.path(STATE)
 
         is_from_up = state is not None and state.owns_cluster == (not service.cluster)
         has_name = service.has_default_name or (state is not None and state.application == service.application)
@@ -98,7 +105,7 @@ def _stop_application(project: ProjectFolder, address: str, notify: Notify) -> b
         has_stopped = served is not None and applications.end(service.application)
 
     if is_from_up:
-        project.cache.path(STATE).unlink(missing_ok=True)
+        state_path.unlink(missing_ok=True)
     return has_stopped
 
 

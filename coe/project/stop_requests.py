@@ -18,7 +18,7 @@ from coe.errors import CoeError, Command, InvalidInput, Problem, command_applica
 from coe.project.folder import ProjectFolder, locked, log
 from coe.project.layout import STOP_REQUEST
 from coe.project.lock import LockState, try_lock
-from coe.project.running import STATE, running
+from coe.project.running import running
 from coe.project.services import read_index
 from coe.storage.versioned import read_fields, write_fields
 
@@ -52,11 +52,7 @@ def check_cluster_choice(project: ProjectFolder, address: str | None, *command: 
         rule = "is required, because this project has services on several clusters"
         raise InvalidInput(Problem("--address", rule, remedy=f"nothing was changed. Run one of:\n{commands}"))
 
-    if latest.cluster != chosen and project.cache.for_service(latest).path(STATE).exists():
-        project.cache.service = latest
-
-    cluster = project.cache.service.cluster
-    effect = "" if running(project) is None else f", so this uses that of the last `coe up`, {cluster}"
+    effect = "" if running(project) is None else f", so this uses that of the last `coe up`, {chosen}"
     log.warning("this project has run on several clusters%s. To choose one:\n%s", effect, commands)
 
 

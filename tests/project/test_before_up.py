@@ -22,8 +22,9 @@ from coe.errors import InvalidInput, Unavailable
 from coe.project import rollout
 from coe.project.classifiers.serve import deployment, target_nodes, up, verification
 from coe.project.gateway import deployment as routes_deployment
+from coe.project.layout import STATE
 from coe.project.opening import kind_of
-from coe.project.running import STATE, RunningService
+from coe.project.running import RunningService
 from coe.project.servers.deployment import missing_machines
 from coe.storage import files
 from coe.storage.files import to_yaml, write_text

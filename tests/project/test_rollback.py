@@ -12,7 +12,7 @@ import coe
 from benchmarks.classifiers.virtual_service import VirtualService, write_project
 from coe.project import history, release_files, rollout
 from coe.project.classifiers.stages.pipeline import Stages
-from coe.project.running import STATE
+from coe.project.layout import STATE
 from tests.journeys.commands import attempt, run
 from tests.journeys.measurements import fixed_measurements
 from tests.project import test_data_stays_home as private

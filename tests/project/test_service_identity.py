@@ -176,6 +176,55 @@ def test_on_a_node_of_the_other_cluster_down_follows_the_last_up_unless_it_is_st
     assert [list(running) for running in cluster.clusters.values()] == [["shop"], ["shop"] if is_strict else []]
 
 
+@pytest.mark.parametrize("own_cluster", [None, SECOND])
+def test_by_default_commands_follow_up_after_a_serve_run_on_another_cluster(shop, cluster, monkeypatch, own_cluster):
+    release_notes(shop, "bad")
+    cluster.clusters[SECOND] = {}
+    cluster.serve_run(coe.open(shop), SECOND)
+    second = dict(cluster.clusters[SECOND])
+    monkeypatch.setattr(rollout.local_cluster, "default_address", lambda: own_cluster)
+
+    assert coe.open(shop).cache.service.cluster == ADDRESS  # which reports read
+
+    run(shop, "up", "--rollback")
+    assert served_notes(cluster) is None
+
+    run(shop, "down")
+    assert cluster.clusters == {ADDRESS: {}, SECOND: second}
+
+
+def serve_while_unreachable(shop, cluster):
+    """Run `serve run` on a second cluster while that of `coe up` does not answer."""
+    first = cluster.clusters.pop(ADDRESS)
+    cluster.clusters[SECOND] = {}
+    cluster.serve_run(coe.open(shop), SECOND)
+    cluster.clusters[ADDRESS] = first
+
+
+@pytest.mark.parametrize("before", [None, f"up --address {ADDRESS}", "up --rollback"])
+def test_by_default_commands_return_to_the_head_of_up_once_it_answers(shop, cluster, before):
+    release_notes(shop, "bad")
+    serve_while_unreachable(shop, cluster)
+    second = dict(cluster.clusters[SECOND])
+
+    if before is not None:
+        run(shop, *before.split())
+    run(shop, "down")
+
+    assert cluster.clusters == {ADDRESS: {}, SECOND: second}
+
+
+def test_with_strict_target_the_replaced_service_needs_its_name_and_address(shop, cluster):
+    edit(shop, service={"strict_target": True})
+    serve_while_unreachable(shop, cluster)
+
+    run(shop, "down")
+    assert list(cluster.running) == ["shop"]
+
+    run(shop, "down", "--name", "shop", "--address", ADDRESS)
+    assert not cluster.running
+
+
 def test_with_two_clusters_a_change_by_name_needs_an_address(shop, cluster):
     cluster.clusters[SECOND] = {}
     run(shop, "up", "--address", SECOND)

@@ -14,7 +14,8 @@ from coe.deploy import reachability
 from coe.errors import Unavailable
 from coe.project import on_cluster
 from coe.project.classifiers.live import observing
-from coe.project.running import STATE, RunningService
+from coe.project.layout import STATE
+from coe.project.running import RunningService
 from coe.storage import files
 
 pytestmark = pytest.mark.slow

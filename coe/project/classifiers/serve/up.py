@@ -41,6 +41,7 @@ from coe.project.foreground import find_foreground
 from coe.project.history import pin_notice
 from coe.project.identity import Intent, resolve_service
 from coe.project.kind import Switch
+from coe.project.layout import STATE
 from coe.project.other_applications import announce_update, find_place
 from coe.project.rollout import (
     CONFIG,
@@ -53,7 +54,7 @@ from coe.project.rollout import (
     refuse_taken_ports,
     service_of,
 )
-from coe.project.running import STATE, RunningService, Where, running
+from coe.project.running import RunningService, Where, running
 from coe.project.shared_serve import join_serve
 from coe.project.stop_requests import check_cluster_choice, locked_ahead
 from coe.storage import files
