@@ -18,7 +18,7 @@ from coe.project.file import FILE, ProjectFile, read_project
 from coe.project.layout import STATE
 from coe.project.lock import LockState, hold_lock
 from coe.project.reading import Reader
-from coe.project.services import Service, ServiceIndex, read_index
+from coe.project.services import ServiceIndex, read_index
 from coe.project.upkeep import tidy, tidy_unless_busy
 from coe.types.base import NAME
 from coe.types.pool import STUDENTS
@@ -125,17 +125,24 @@ def recall_service(project: ProjectFolder, address: str | None = None) -> None:
 
     if address is not None or command_application.get() or local_cluster.current(project.cache.folder) is None:
         is_chosen = address or command_application.get() or os.environ.get("RAY_ADDRESS")
-        last_up = None if is_chosen or project.file.has_strict_target else _find_last_up(project, index)
-
         address = local_cluster.default_address() if address in (None, "auto") else address
-        project.cache.service = last_up or index.recall(project.name, address)
+        project.cache.service = index.recall(project.name, address)
+
+        if not (is_chosen or project.file.has_strict_target):
+            _follow_last_up(project, index)
 
 
-def _find_last_up(project: ProjectFolder, index: ServiceIndex) -> Service | None:
-    """Return the service of the last plain `coe up`, unless it has been stopped. Scripts for 0.10.0 mean that one."""
+def _follow_last_up(project: ProjectFolder, index: ServiceIndex) -> None:
+    """Prefer the service of the last plain `coe up`, which scripts for 0.10.0 mean whatever has been deployed since.
+
+    Once it is stopped, it only hides those of earlier ones, so that a second `coe down` stops nothing.
+    """
     plain = [entry for entry in index.services if entry.has_default_name and not entry.is_additional]
     last = max(plain, key=lambda entry: entry.up_s, default=None)
-    return last if last is not None and project.cache.for_service(last).path(STATE).exists() else None
+
+    running = [entry for entry in plain if project.cache.for_service(entry).path(STATE).exists()]
+    if last in running or project.cache.service in running:
+        project.cache.service = last
 
 
 def service_name(project: ProjectFolder) -> str:

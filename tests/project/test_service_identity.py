@@ -214,6 +214,15 @@ def test_by_default_commands_return_to_the_head_of_up_once_it_answers(shop, clus
     assert cluster.clusters == {ADDRESS: {}, SECOND: second}
 
 
+def test_by_default_a_second_down_stops_no_service_of_an_earlier_up(shop, cluster, monkeypatch):
+    cluster.clusters[SECOND] = {}
+    run(shop, "up", "--address", SECOND)
+    monkeypatch.setattr(rollout.local_cluster, "default_address", lambda: ADDRESS)
+
+    assert [coe.open(shop).down() for _ in range(2)] == [True, False]
+    assert list(cluster.running) == ["shop"]
+
+
 def test_with_strict_target_the_replaced_service_needs_its_name_and_address(shop, cluster):
     edit(shop, service={"strict_target": True})
     serve_while_unreachable(shop, cluster)
