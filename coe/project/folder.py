@@ -18,7 +18,7 @@ from coe.project.file import FILE, ProjectFile, read_project
 from coe.project.layout import STATE
 from coe.project.lock import LockState, hold_lock
 from coe.project.reading import Reader
-from coe.project.services import ServiceIndex, read_index
+from coe.project.services import Service, ServiceIndex, read_index
 from coe.project.upkeep import tidy, tidy_unless_busy
 from coe.types.base import NAME
 from coe.types.pool import STUDENTS
@@ -124,12 +124,22 @@ def recall_service(project: ProjectFolder, address: str | None = None) -> None:
     from coe.deploy import local_cluster
 
     if address is not None or command_application.get() or local_cluster.current(project.cache.folder) is None:
-        is_chosen = address or command_application.get() or os.environ.get("RAY_ADDRESS")
+        is_chosen = address or command_application.get()
         address = local_cluster.default_address() if address in (None, "auto") else address
         project.cache.service = index.recall(project.name, address)
 
-        if not (is_chosen or project.file.has_strict_target):
+        if not is_chosen:
             _follow_last_up(project, index)
+
+
+def choosing_ray_address(project: ProjectFolder, service: Service | None) -> str:
+    """Return `RAY_ADDRESS` if it outranks a service's last `coe up`, and otherwise an empty string.
+
+    A script for 0.10.0 may keep it set to production while it starts and stops a trial with `coe up --address`.
+    """
+    address = os.environ.get("RAY_ADDRESS", "")
+    is_overridden = service is not None and service.up_ray_address == address
+    return "" if is_overridden and not (project.file.has_strict_target or command_application.get()) else address
 
 
 def _follow_last_up(project: ProjectFolder, index: ServiceIndex) -> None:
@@ -139,6 +149,8 @@ def _follow_last_up(project: ProjectFolder, index: ServiceIndex) -> None:
     """
     plain = [entry for entry in index.services if entry.has_default_name and not entry.is_additional]
     last = max(plain, key=lambda entry: entry.up_s, default=None)
+    if project.file.has_strict_target or choosing_ray_address(project, last):
+        return
 
     running = [entry for entry in plain if project.cache.for_service(entry).path(STATE).exists()]
     if last in running or project.cache.service in running:

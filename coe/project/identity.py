@@ -400,7 +400,7 @@ def _is_additional(identity: Identity, known: list[Service]) -> bool:
 def _local_entry(project: ProjectFolder, service: Service, identity: Identity) -> Service:
     index = read_index(project.cache.folder)
     if (entry := index.find(service, is_reachable, identity.others)) is not None:
-        own = entry.model_dump(include={"subfolder", "deployed_from", "up_s"})
+        own = entry.model_dump(include={"subfolder", "deployed_from", "up_s", "up_ray_address"})
         if entry.cluster == service.cluster:
             own["typed_address"] = service.typed_address or entry.typed_address
         return service.model_copy(update=own)

@@ -21,7 +21,7 @@ from coe.ledger import LedgerReader, plans_in
 from coe.ledger.part import PLAN
 from coe.ledger.unwritten import UNWRITTEN
 from coe.project.deployed_files import outdated_notice
-from coe.project.folder import service_name
+from coe.project.folder import choosing_ray_address, service_name
 from coe.project.layout import SERVICES
 from coe.project.ledgers import read_store_index
 from coe.project.retention import expire_samples
@@ -64,7 +64,7 @@ def remote_ledger(project: ProjectFolder) -> str:
 
 def follow_environment(project: ProjectFolder) -> None:
     """Turn to the cluster of `RAY_ADDRESS` if it serves the project, although `coe up` has deployed to another one."""
-    address = os.environ.get("RAY_ADDRESS")
+    address = choosing_ray_address(project, project.cache.service)
     state = running(project)
     if (
         state is None

@@ -2,6 +2,7 @@
 
 from __future__ import annotations
 
+import os
 import re
 import time
 from collections import Counter
@@ -141,7 +142,8 @@ def change_to(
 
 def _mark_as_last_up(project: ProjectFolder) -> None:
     if (service := project.cache.service) is not None and service.id:
-        project.cache.service = service.model_copy(update={"up_s": time.time()})
+        fields = {"up_s": time.time(), "up_ray_address": os.environ.get("RAY_ADDRESS", "")}
+        project.cache.service = service.model_copy(update=fields)
         add_to_index(project.cache.folder, project.cache.service)
 
 

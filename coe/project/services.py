@@ -46,6 +46,7 @@ class Service(FrozenModel):
         typed_address: The cluster's address as it was last given.
         deployed_from: In `.coe`, the project's folder at its own last deployment.
         up_s: In `.coe`, the time at which `coe up` last deployed it.
+        up_ray_address: In `.coe`, the value of `RAY_ADDRESS` at that time, which `--address` may have overridden.
     """
 
     id: str = ""
@@ -61,6 +62,7 @@ class Service(FrozenModel):
     typed_address: str = ""
     deployed_from: str = ""
     up_s: float = 0.0
+    up_ray_address: str = ""
 
     @property
     def has_default_name(self) -> bool:

@@ -254,6 +254,21 @@ def test_ray_address_keeps_down_from_stopping_the_service_of_another_cluster(sho
     assert all(cluster.clusters.values())
 
 
+@pytest.mark.parametrize("has_variable_changed", [False, True])
+def test_down_follows_ray_address_unless_the_last_up_has_overridden_it(
+    shop, cluster, monkeypatch, has_variable_changed
+):
+    cluster.clusters[SECOND] = {}
+    monkeypatch.setenv("RAY_ADDRESS", SECOND if has_variable_changed else ADDRESS)
+    run(shop, "up", "--address", SECOND)
+    monkeypatch.setenv("RAY_ADDRESS", ADDRESS)
+
+    assert [coe.open(shop).down() for _ in range(2)] == [True, False]
+
+    remaining = [address for address, running in cluster.clusters.items() if running]
+    assert remaining == [SECOND if has_variable_changed else ADDRESS]
+
+
 def test_a_local_trial_leaves_the_clusters_service_running(shop, cluster, monkeypatch, caplog):
     monkeypatch.setattr(rollout.local_cluster, "up", lambda *_: None)
 

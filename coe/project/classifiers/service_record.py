@@ -175,7 +175,8 @@ class SharedRecord:
         if service is None or self.identity is None or (self.identity.served is None and not service.deployed_s):
             return
 
-        fields = {"subfolder": self._store_subfolder, "deployed_from": "", "typed_address": "", "up_s": 0.0}
+        fields: dict[str, object] = {"subfolder": self._store_subfolder, "deployed_from": "", "typed_address": ""}
+        fields |= {"up_s": 0.0, "up_ray_address": ""}
         if service.model_copy(update=fields) in self._store_index.services:
             return
 
