@@ -166,7 +166,10 @@ class _Trial:
             undo.callback(Export(folder).delete, project.folder, project.data_files)
             self._write_round(folder, candidate.results)
             if self._lacks_challenger(candidate.results):
-                return _kept("No student could be trained, so nothing was spent.", "fix that, and repeat the round")
+                return _kept(
+                    "No student could be trained, so no queries or error budget were spent.",
+                    "fix that, and repeat the round",
+                )
 
             plan = self._test(candidate.results)
 
