@@ -3,7 +3,6 @@
 from __future__ import annotations
 
 import logging
-import os
 import re
 import unicodedata
 from collections.abc import Callable, Iterator
@@ -12,13 +11,11 @@ from functools import cached_property, partial
 from pathlib import Path
 from typing import TYPE_CHECKING, TypeVar
 
-from coe.errors import command_application
 from coe.project.cache import ProjectCache, digest
+from coe.project.cluster_choice import recall_service
 from coe.project.file import FILE, ProjectFile, read_project
-from coe.project.layout import STATE
 from coe.project.lock import LockState, hold_lock
 from coe.project.reading import Reader
-from coe.project.services import Service, ServiceIndex, read_index
 from coe.project.upkeep import tidy, tidy_unless_busy
 from coe.types.base import NAME
 from coe.types.pool import STUDENTS
@@ -112,49 +109,6 @@ class ProjectFolder:
         from coe.project.project_data import ProjectData  # imports the table readers
 
         return ProjectData(self.folder, tuple(self.data_files))
-
-
-def recall_service(project: ProjectFolder, address: str | None = None) -> None:
-    """Point `project.cache` at the service that a command is likely to mean, until it reaches the cluster."""
-    project.cache.service = None
-    index = read_index(project.cache.folder)
-    if not index.services:
-        return
-
-    from coe.deploy import local_cluster
-
-    if address is not None or command_application.get() or local_cluster.current(project.cache.folder) is None:
-        is_chosen = address or command_application.get()
-        address = local_cluster.default_address() if address in (None, "auto") else address
-        project.cache.service = index.recall(project.name, address)
-
-        if not is_chosen:
-            _follow_last_up(project, index)
-
-
-def choosing_ray_address(project: ProjectFolder, service: Service | None) -> str:
-    """Return `RAY_ADDRESS` if it outranks a service's last `coe up`, and otherwise an empty string.
-
-    A script for 0.10.0 may keep it set to production while it starts and stops a trial with `coe up --address`.
-    """
-    address = os.environ.get("RAY_ADDRESS", "")
-    is_overridden = service is not None and service.up_ray_address == address
-    return "" if is_overridden and not (project.file.has_strict_target or command_application.get()) else address
-
-
-def _follow_last_up(project: ProjectFolder, index: ServiceIndex) -> None:
-    """Prefer the service of the last plain `coe up`, which scripts for 0.10.0 mean whatever has been deployed since.
-
-    Once it is stopped, it only hides those of earlier ones, so that a second `coe down` stops nothing.
-    """
-    plain = [entry for entry in index.services if entry.has_default_name and not entry.is_additional]
-    last = max(plain, key=lambda entry: entry.up_s, default=None)
-    if project.file.has_strict_target or choosing_ray_address(project, last):
-        return
-
-    running = [entry for entry in plain if project.cache.for_service(entry).path(STATE).exists()]
-    if last in running or project.cache.service in running:
-        project.cache.service = last
 
 
 def service_name(project: ProjectFolder) -> str:

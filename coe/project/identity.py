@@ -27,6 +27,7 @@ from coe.project.recognition import Match, Recognizer
 from coe.project.running import running
 from coe.project.served_plan import last_served
 from coe.project.services import (
+    LOCAL_FIELDS,
     Service,
     ServiceIndex,
     add_to_index,
@@ -155,7 +156,7 @@ def register_service(project: ProjectFolder, service: Service, **changes: object
 
     _write_local_entry(project, project.cache.service)
 
-    entry = service.model_copy(update={**changes, "deployed_from": "", "typed_address": ""})
+    entry = service.model_copy(update=changes).without_local_fields()
     path = on_nodes(service.project, SERVICE_INDEX)
     with suppress(OSError):  # the record, which lies beside it, warns of such a disk
         is_written = False
@@ -400,9 +401,9 @@ def _is_additional(identity: Identity, known: list[Service]) -> bool:
 def _local_entry(project: ProjectFolder, service: Service, identity: Identity) -> Service:
     index = read_index(project.cache.folder)
     if (entry := index.find(service, is_reachable, identity.others)) is not None:
-        own = entry.model_dump(include={"subfolder", "deployed_from", "up_s", "up_ray_address"})
-        if entry.cluster == service.cluster:
-            own["typed_address"] = service.typed_address or entry.typed_address
+        own = entry.model_dump(include={"subfolder", *LOCAL_FIELDS})
+        if service.typed_address or entry.cluster != service.cluster:
+            own["typed_address"] = service.typed_address
         return service.model_copy(update=own)
 
     # Files from before the index belong to the first service, unless they describe this one's plan.

@@ -13,6 +13,7 @@ Role = Literal["cache", "record", "private rows"]
 """A cache can be deleted. Losing a record costs money, error budget or knowledge. Private rows expire."""
 
 MANIFEST = "made.json"
+LEDGER = "ledger"
 LOCK = "lock"
 LOCK_HOLDER = "lock.json"
 DRAFT = "draft"
@@ -30,7 +31,7 @@ HISTORY_FOLDER = f"{EXPORTS}/history"
 HISTORY_FILE = f"{HISTORY_FOLDER}/rows.npz"
 
 _PER_SERVICE = (
-    "ledger",
+    LEDGER,
     "bench.json",
     STATE,
     "served-plan.yaml",

@@ -20,8 +20,10 @@ from coe.errors import CoeError, Command, InvalidInput, Problem, Unavailable, co
 from coe.ledger import LedgerReader, plans_in
 from coe.ledger.part import PLAN
 from coe.ledger.unwritten import UNWRITTEN
+from coe.project.cluster_choice import decisive_ray_address
 from coe.project.deployed_files import outdated_notice
-from coe.project.folder import choosing_ray_address, service_name
+from coe.project.folder import service_name
+from coe.project.layout import LEDGER as LEDGER
 from coe.project.layout import SERVICES
 from coe.project.ledgers import read_store_index
 from coe.project.retention import expire_samples
@@ -41,7 +43,6 @@ log = logging.getLogger("coe")
 
 PAST = "served"
 """The folder of every plan that was ever served: ledgers name theirs."""
-LEDGER = "ledger"
 
 
 @dataclass(frozen=True)
@@ -64,7 +65,7 @@ def remote_ledger(project: ProjectFolder) -> str:
 
 def follow_environment(project: ProjectFolder) -> None:
     """Turn to the cluster of `RAY_ADDRESS` if it serves the project, although `coe up` has deployed to another one."""
-    address = choosing_ray_address(project, project.cache.service)
+    address = decisive_ray_address(project, project.cache.service)
     state = running(project)
     if (
         state is None

@@ -15,8 +15,9 @@ from coe.members.devices.assignment import restoring_threads
 from coe.project.classifiers.deployable import missing_data, recorded_deployment
 from coe.project.classifiers.project import ClassifierProject
 from coe.project.classifiers.stages.pipeline import Stages
+from coe.project.cluster_choice import recall_service
 from coe.project.file import FILE, ProjectFile
-from coe.project.folder import Confirm, Progress, ProjectFolder, file_version, locked, recall_service, run_as_reader
+from coe.project.folder import Confirm, Progress, ProjectFolder, file_version, locked, run_as_reader
 from coe.project.kind import Load, WhatIf
 from coe.project.opening import has_self_hosted_models, kind_of
 from coe.project.services import naming_application

@@ -2,9 +2,7 @@
 
 from __future__ import annotations
 
-import os
 import re
-import time
 from collections import Counter
 from collections.abc import Callable, Iterator, Mapping
 from contextlib import contextmanager
@@ -25,13 +23,13 @@ from coe.deploy.package import IN_IMAGE, add_files, check_place, publish, stage,
 from coe.errors import Command, InvalidInput, Problem
 from coe.members.checks.self_check import NO_SAMPLES, Samples
 from coe.project.captured_data import check_captures
+from coe.project.cluster_choice import mark_as_last_up
 from coe.project.file import FILE
 from coe.project.folder import Notify, ProjectFolder, log
 from coe.project.layout import STATE
 from coe.project.load.settings import LEDGER
 from coe.project.model_files import ModelFiles
 from coe.project.running import RunningService, Where, running
-from coe.project.services import add_to_index
 from coe.project.shutdown import stop_local_cluster
 from coe.storage import files
 from coe.types import Fleet, FleetNode, Offer
@@ -123,7 +121,7 @@ def change_to(
     """
     previous = running(project)
     files.write(project.cache.path(STATE), state)
-    _mark_as_last_up(project)
+    mark_as_last_up(project)
 
     start_serve(config)
     loading_s = deploy_and_wait(
@@ -138,13 +136,6 @@ def change_to(
     state = state.model_copy(update={"loading_s": loading_s})
     files.write(project.cache.path(STATE), state)
     return state
-
-
-def _mark_as_last_up(project: ProjectFolder) -> None:
-    if (service := project.cache.service) is not None and service.id:
-        fields = {"up_s": time.time(), "up_ray_address": os.environ.get("RAY_ADDRESS", "")}
-        project.cache.service = service.model_copy(update=fields)
-        add_to_index(project.cache.folder, project.cache.service)
 
 
 def _started(project: ProjectFolder, fleet: Fleet, notify: Notify) -> local_cluster.ClusterState:

@@ -28,6 +28,9 @@ T = TypeVar("T")
 
 Subfolder = Annotated[str, Field(pattern=rf"^({SERVICES}/[\w-]+)?$")]
 
+LOCAL_FIELDS = frozenset({"typed_address", "deployed_from", "up_s", "up_ray_address"})
+"""The fields of an entry that describe one folder's commands, so that only its `.coe` keeps them."""
+
 
 class Service(FrozenModel):
     """A service's entry in an index.
@@ -43,7 +46,7 @@ class Service(FrozenModel):
         deployed_s: The start of its last deployment.
         subfolder: The folder of its files, relative to this index.
         ledger_subfolder: The one that its routers write to. Up to release 0.10.0, all services shared one ledger.
-        typed_address: The cluster's address as it was last given.
+        typed_address: In `.coe`, the cluster's address as it was last given.
         deployed_from: In `.coe`, the project's folder at its own last deployment.
         up_s: In `.coe`, the time at which `coe up` last deployed it.
         up_ray_address: In `.coe`, the value of `RAY_ADDRESS` at that time, which `--address` may have overridden.
@@ -89,6 +92,10 @@ class Service(FrozenModel):
     def with_own_ledger(self) -> Service:
         """Return the head node's entry as it is after a deployment."""
         return self.model_copy(update={"ledger_subfolder": self.subfolder})
+
+    def without_local_fields(self) -> Service:
+        """Return the entry for an index that other folders share."""
+        return Service(**self.model_dump(exclude=set(LOCAL_FIELDS)))
 
     def ledger_store(self, place: str) -> str:
         """Return its part of `service.ledger.parquet`. Applications of one name share it across clusters."""

@@ -11,11 +11,12 @@ from typing import TYPE_CHECKING
 from coe.deploy import local_cluster
 from coe.deploy.reachability import is_reachable
 from coe.errors import Command, InvalidInput, Problem, Unavailable, command_application
-from coe.project.folder import Notify, recall_service
+from coe.project.cluster_choice import check_cluster_choice, recall_service
+from coe.project.folder import Notify
 from coe.project.layout import STATE
 from coe.project.on_cluster import collect, delete_expired_inputs, follow_environment
 from coe.project.running import RunningService, running
-from coe.project.stop_requests import check_cluster_choice, describe_process, locked_ahead
+from coe.project.stop_requests import describe_process, locked_ahead
 
 if TYPE_CHECKING:
     from coe.project.folder import ProjectFolder

@@ -1,4 +1,4 @@
-"""How a rollback or `coe down` finds its cluster, and gets past an update from the same folder that is waiting.
+"""How a rollback or `coe down` gets past an update from the same folder that is waiting.
 
 That update holds the project's lock, so the request is a file in `.coe`. Other clones reach it through the head node.
 """
@@ -13,47 +13,16 @@ from contextlib import AbstractContextManager, contextmanager, nullcontext, supp
 
 from coe.deploy import local_cluster
 from coe.deploy.cancellation import cancellable
-from coe.deploy.reachability import is_reachable
-from coe.errors import CoeError, Command, InvalidInput, Problem, command_application
-from coe.project.folder import ProjectFolder, locked, log
+from coe.errors import CoeError, Command, command_application
+from coe.project.folder import ProjectFolder, locked
 from coe.project.layout import STOP_REQUEST
 from coe.project.lock import LockState, try_lock
-from coe.project.running import running
-from coe.project.services import read_index
 from coe.storage.versioned import read_fields, write_fields
 
 
 def describe_process(command: str) -> str:
     """Return this process as other commands name it."""
     return f"`{command}` (process {os.getpid()} on {socket.gethostname()})"
-
-
-def check_cluster_choice(project: ProjectFolder, address: str | None, *command: str) -> None:
-    """Check a command without an address, in a folder that has deployed to several clusters.
-
-    Without `--name`, it means the folder's last `coe up`, and only gets a warning.
-
-    Raises:
-        InvalidInput: It has `--name`. Or, with `strict_target`, this machine belongs to another of those clusters.
-    """
-    if address or os.environ.get("RAY_ADDRESS") or project.cache.service is None:
-        return
-
-    name = command_application.get()
-    chosen = project.cache.service.cluster
-    entries = [entry for entry in read_index(project.cache.folder).services if name in (None, entry.application)]
-    clusters = [key for key in dict.fromkeys(entry.cluster for entry in entries) if key == chosen or is_reachable(key)]
-    if len(clusters) < 2:
-        return
-
-    commands = "\n".join(f"  {Command(command[0], *command[1:], '--address', cluster)}" for cluster in clusters)
-    latest = max(entries, key=lambda entry: entry.deployed_s)
-    if name is not None or (latest.cluster != chosen and project.file.has_strict_target):
-        rule = "is required, because this project has services on several clusters"
-        raise InvalidInput(Problem("--address", rule, remedy=f"nothing was changed. Run one of:\n{commands}"))
-
-    effect = "" if running(project) is None else f", so this uses that of the last `coe up`, {chosen}"
-    log.warning("this project has run on several clusters%s. To choose one:\n%s", effect, commands)
 
 
 @contextmanager

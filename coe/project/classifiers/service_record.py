@@ -175,14 +175,13 @@ class SharedRecord:
         if service is None or self.identity is None or (self.identity.served is None and not service.deployed_s):
             return
 
-        fields: dict[str, object] = {"subfolder": self._store_subfolder, "deployed_from": "", "typed_address": ""}
-        fields |= {"up_s": 0.0, "up_ray_address": ""}
-        if service.model_copy(update=fields) in self._store_index.services:
+        service = service.without_local_fields()
+        if service.model_copy(update={"subfolder": self._store_subfolder}) in self._store_index.services:
             return
 
         # The store has no lock, and another cluster may have taken the place since `pull`.
         self._locate_in_store()
-        entry = service.model_copy(update=fields | {"subfolder": self._store_subfolder})
+        entry = service.model_copy(update={"subfolder": self._store_subfolder})
         self._store_index = self._store_index.with_service(entry)
         write_to_store(store, index_in_store(service.project), self._store_index.to_bytes())
 

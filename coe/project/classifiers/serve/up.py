@@ -35,8 +35,9 @@ from coe.project.classifiers.serve.serve_config import project_serve_config
 from coe.project.classifiers.serve.target_nodes import Target
 from coe.project.classifiers.serve.this_machine import local_fleet, plan_for_new_nodes, stop_nodes_with_other_gpus
 from coe.project.classifiers.service_record import SharedRecord
+from coe.project.cluster_choice import check_cluster_choice, recall_service
 from coe.project.file import FILE
-from coe.project.folder import Notify, ProjectFolder, locked, recall_service
+from coe.project.folder import Notify, ProjectFolder, locked
 from coe.project.foreground import find_foreground
 from coe.project.history import pin_notice
 from coe.project.identity import Intent, resolve_service
@@ -56,7 +57,7 @@ from coe.project.rollout import (
 )
 from coe.project.running import RunningService, Where, running
 from coe.project.shared_serve import join_serve
-from coe.project.stop_requests import check_cluster_choice, locked_ahead
+from coe.project.stop_requests import locked_ahead
 from coe.storage import files
 from coe.types import Fleet, Plan
 from coe.web.tokens import TokenList
