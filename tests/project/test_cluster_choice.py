@@ -3,15 +3,18 @@
 import itertools
 import os
 from types import SimpleNamespace
+from unittest import mock
 
 import pytest
 
 from coe.deploy import local_cluster, reachability
 from coe.errors import InvalidInput
 from coe.project import cluster_choice
-from coe.project.cluster_choice import check_cluster_choice, mark_as_last_up, recall_service, recall_stopped_service
+from coe.project.classifiers import bills
+from coe.project.cluster_choice import check_cluster_choice, mark_as_last_up, recall_service
 from coe.project.folder import ProjectFolder
 from coe.project.layout import LEDGER, STATE
+from coe.project.on_cluster import Found
 from coe.project.running import RunningService
 from coe.project.services import Service, add_to_index, naming_application
 from coe.storage import files
@@ -52,9 +55,10 @@ class Checkout:
         self.project.cache.path(LEDGER).mkdir(parents=True)
         (self.project.cache.path(LEDGER) / "plan.jsonl").touch()
 
-    def report(self):
+    def report(self, found_url=""):
         recall_service(self.project)
-        recall_stopped_service(self.project)
+        with mock.patch.object(bills, "collect", return_value=Found(found_url)):
+            bills._collect(self.project)
         return self.project.cache.service.cluster
 
     def choose(self, address=None):
@@ -133,6 +137,22 @@ def test_a_report_on_a_chosen_service_does_not_turn_to_a_stopped_one(tmp_path, p
         context.setenv("RAY_ADDRESS", WEST)
         assert plain.report() == WEST
     assert Checkout(tmp_path, is_strict=True).report() == WEST
+
+
+def test_a_report_that_reaches_its_service_does_not_turn_to_a_stopped_one(plain):
+    plain.up(EAST)
+    plain.serve_run(WEST)
+    plain.down()
+
+    assert plain.report(found_url="http://west:8000") == WEST
+
+
+def test_a_report_does_not_turn_to_a_service_that_still_runs(plain):
+    plain.up(EAST)
+    plain.fetch_ledger()
+    plain.up(WEST)
+
+    assert plain.report() == WEST
 
 
 @pytest.mark.parametrize(
