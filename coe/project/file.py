@@ -328,8 +328,8 @@ class ProjectFile(FrozenModel):
 
     name: Name | None = None
     """Project name; defaults to the folder name."""
-    defaults: Annotated[int, BeforeValidator(validate_number), Field(exclude=True)] = 1
-    """The table of defaults for omitted keys. Write `2`; without it, a project keeps the defaults of release 0.10.0."""
+    defaults: Annotated[int, BeforeValidator(validate_number), Field(exclude=True)] = 2
+    """The table of defaults for omitted keys."""
     models: Annotated[
         dict[Name, Annotated[str | dict[str, Any], BeforeValidator(_model)]],
         Field(min_length=1),
