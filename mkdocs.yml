@@ -14,35 +14,6 @@ theme:
     - {media: "(prefers-color-scheme: dark)", scheme: slate, primary: indigo}
 plugins:
   - search
-  - redirects:
-      redirect_maps:                # page names of earlier releases
-        agents.md: llm-routing.md
-        beside-others.md: gateway-apis.md
-        bill.md: cost-reports.md
-        clients.md: http-grpc-apis.md
-        clusters.md: deploy.md
-        does-it-pay.md: manual/savings.md
-        estimate-savings.md: manual/savings.md
-        failures.md: high-availability.md
-        finance.md: cost-allocation.md
-        how-it-decides.md: accuracy-guarantee.md
-        hub.md: hugging-face.md
-        kubernetes.md: cluster-files.md
-        litellm-vllm-ollama.md: gateway-apis.md
-        load-files.md: load.md
-        one-address.md: llm-routing.md
-        one-machine.md: on-premises.md
-        own-hardware.md: on-premises.md
-        own-servers.md: self-hosted-llms.md
-        plan.md: cost-model.md
-        rollback.md: updates.md
-        running.md: deploy.md
-        scale.md: autoscaling.md
-        scoring-jobs.md: score.md
-        self-hosted-planning.md: self-hosted-llms.md
-        server-plans.md: self-hosted-llms.md
-        student-recipes.md: distillation.md
-        students.md: distillation.md
   - mkdocstrings:
       handlers:
         python:

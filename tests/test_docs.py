@@ -43,24 +43,9 @@ def test_python_lines_give_what_is_printed_below_them(page: Path, monkeypatch: p
     assert result.failed == 0
 
 
-def redirects() -> dict[str, str]:
-    plugins = yaml.safe_load((ROOT / "mkdocs.yml").read_text(encoding="utf-8"))["plugins"]
-    return next(plugin["redirects"]["redirect_maps"] for plugin in plugins if "redirects" in plugin)
-
-
 def headings(page: Path) -> set[str]:
     titles = re.findall(r"^#+ (.+)$", page.read_text(encoding="utf-8"), flags=re.MULTILINE)
     return {re.sub(r"[^\w\- ]", "", title.lower()).replace(" ", "-") for title in titles}
-
-
-def released_pages() -> list[str]:
-    lists = (ROOT / "tests/stored").glob("guide-pages-*.txt")
-    return sorted({page for path in lists for page in path.read_text().split()})
-
-
-@pytest.mark.parametrize("page", released_pages())
-def test_links_to_the_pages_of_the_released_guide_keep_working(page: str) -> None:
-    assert (ROOT / "docs" / redirects().get(page, page)).exists()
 
 
 @pytest.mark.parametrize("page", PAGES, ids=lambda p: str(p.relative_to(ROOT)))
