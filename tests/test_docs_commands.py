@@ -11,8 +11,7 @@ from pathlib import Path
 import pytest
 import typer
 
-from coe.cli import legacy, main
-from coe.releases import goes_by_files
+from coe.cli import main
 
 ROOT = Path(__file__).parent.parent
 PAGES = sorted(
@@ -71,7 +70,7 @@ def _commands_in_line(line: str, *, is_code: bool):
 
 def usage_error(words: list[str], is_whole: bool) -> str | None:
     """Return the parser's objection to a command. A mention may omit values and required arguments."""
-    command = typer.main.get_command(legacy.app if goes_by_files(words) else main.app)
+    command = typer.main.get_command(main.app)
     try:
         _parse(command, [word for word in words if not word.startswith("[")], is_whole)
     except Exception as error:  # Typer does not export the base class of its usage errors

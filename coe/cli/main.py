@@ -21,7 +21,6 @@ from typer.core import TyperGroup
 
 import coe
 from coe.errors import CoeError, InvalidInput, command_folder, is_cluster_folder
-from coe.releases import goes_by_files
 
 VERBS = {
     "init": ("coe.cli.commands:init", "Create a coe.yaml or a starter project."),
@@ -144,10 +143,7 @@ def main() -> None:
 def run(arguments: list[str]) -> int:
     """Run the command line; the exit code."""
     try:
-        if goes_by_files(arguments):
-            code = import_module("coe.cli.legacy").run(arguments)
-        else:
-            code = app(arguments, standalone_mode=False)
+        code = app(arguments, standalone_mode=False)
         sys.stdout.flush()  # here, since a reader that has gone is no error
         if code == INTERRUPTED:  # typer has caught it
             raise KeyboardInterrupt

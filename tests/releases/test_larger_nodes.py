@@ -42,13 +42,12 @@ def test_the_plan_follows_an_edited_max_cost(plan_with):
     assert plan_with(service={"scaling": {"max_cost": "$0.33/h"}}).node_counts == {"c7i.large": 4}
 
 
-def test_both_cost_gates_pass_and_say_why(plan_with, capsys):
+def test_the_cost_gate_passes_and_says_why(plan_with, capsys):
     coe.write("before.yaml", plan_with(machines=[SMALL]))
-    coe.write("after.yaml", plan_with())
+    plan_with()
 
     assert run(["plan", "--against", "before.yaml", "--at-most", "10%"]) == 0
-    assert run(["diff", "before.yaml", "after.yaml", "--fail-if-cost-increases", "10%"]) == 0
-    assert capsys.readouterr().err.count("-3.4%") == 2
+    assert "-3.4%" in capsys.readouterr().err
 
 
 @pytest.mark.parametrize(("key", "when"), [("losses", {"at_s": 0.1}), ("shortages", {})])
