@@ -16,8 +16,8 @@ from typing import Any
 import yaml
 
 from coe.errors import InvalidInput, Problem
-from coe.releases.files import present_form
 from coe.storage.atomic import check_place, write_atomically, write_text
+from coe.storage.migrations import migrate
 from coe.storage.parsing import LineNumbers, dotted, parse_mapping, read_text
 from coe.storage.predictions import read_npz, read_predictions, write_predictions
 from coe.storage.user_folders import of_user, user_folder
@@ -189,7 +189,7 @@ def yaml_mapping(path: str | Path) -> dict[str, Any]:
 
 
 def parsed(path: Path) -> dict[str, Any]:
-    """Read a YAML or JSON mapping as it was written, without migrating older formats."""
+    """Read a YAML or JSON mapping as it was written, without its migrations."""
     data, _ = parse_mapping(path)
     return data
 
@@ -258,7 +258,7 @@ class _Dumper(PortableDumper):
 
 
 def load_keys(path: str | Path) -> tuple[dict[str, Any], LineNumbers]:
-    """Parse a file, and migrate it if an earlier release wrote it."""
+    """Parse a file, and apply its migrations."""
     path = Path(path)
     data, line_numbers = parse_mapping(path)
-    return present_form(data, str(path)), line_numbers
+    return migrate(data, str(path)), line_numbers

@@ -9,9 +9,10 @@ from typing import Any
 
 from coe.errors import check_version
 from coe.storage.atomic import write_text
+from coe.storage.migrations import migrate
 
 VERSION = 1
-"""Up to release 0.8.0, these files had no version. They are read as version 1."""
+"""The first version, which is also that of a file without the key."""
 
 
 def write_fields(path: Path, fields: Mapping[str, Any], version: int = VERSION) -> None:
@@ -19,8 +20,10 @@ def write_fields(path: Path, fields: Mapping[str, Any], version: int = VERSION) 
     write_text(path, json.dumps({"version": version, **fields}) + "\n")
 
 
-def read_fields(path: Path, newest: int = VERSION) -> dict[str, Any]:
+def read_fields(path: Path, newest: int = VERSION, kind: str | None = None) -> dict[str, Any]:
     """Read the mapping of `write_fields`, whose version may be up to `newest`.
+
+    The migrations of `kind` are applied to it.
 
     Raises:
         NewerVersion: A newer release wrote the file.
@@ -31,8 +34,10 @@ def read_fields(path: Path, newest: int = VERSION) -> dict[str, Any]:
     if not isinstance(fields, dict):
         raise ValueError(f"{path} must hold a JSON object")
 
-    check_version(str(path), fields.pop("version", VERSION), newest)
-    return fields
+    check_version(str(path), fields.get("version", VERSION), newest)
+
+    migrated = migrate(fields, str(path), kind)
+    return {key: value for key, value in migrated.items() if key != "version"}
 
 
 def write_number(path: Path, number: float) -> None:
