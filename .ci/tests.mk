@@ -1,9 +1,6 @@
 # The tests beyond `make test`, and their environments. CONTRIBUTING.md explains the tiers.
 
-.PHONY: test-fast test-slow test-deferred test-long test-smoke test-all test-journeys test-upgrade test-faults test-life test-mutants test-gpu test-kubernetes test-focus test-timm test-rays test-newest newest coverage
-
-# The name of `make test` up to 0.3.0.
-test-fast: test
+.PHONY: test-slow test-deferred test-long test-smoke test-all test-journeys test-upgrade test-faults test-life test-mutants test-gpu test-kubernetes test-focus test-timm test-rays test-newest newest coverage
 
 # QUICK=1 leaves out the tests of tests/deferred.txt.
 test-slow: setup test-smoke test-timm
@@ -24,9 +21,9 @@ test-all: setup test-timm test-kubernetes test-focus
 test-journeys: setup
 	$(BIN)/pytest -n $(JOBS) tests/journeys tests/serving/test_served_journeys.py
 
-# List what changes for users of the latest release. OLD and NEW name other releases, ONLY selects scenarios, and ALL=1 runs every journey.
+# List what changes for users of the latest release. ONLY selects scenarios, and ALL=1 runs every journey.
 test-upgrade: setup
-	$(BIN)/python .ci/upgrade $(if $(OLD),--old $(OLD)) $(if $(NEW),--new $(NEW)) $(if $(ONLY),--only '$(ONLY)') $(if $(ALL),--all)
+	$(BIN)/python .ci/upgrade $(if $(ONLY),--only '$(ONLY)') $(if $(ALL),--all)
 
 # The names of these files keep them out of the other targets. The tests disturb each other, so they run in one process.
 test-faults: setup

@@ -142,7 +142,7 @@ def test_a_changed_test_file_repeats_only_its_own_tests_and_changed_code_repeats
 @pytest.mark.parametrize("target", TEST_FILES)
 def test_each_target_depends_on_its_own_files_and_on_the_package(target, monkeypatch):
     monkeypatch.chdir(Path(__file__).parents[1])
-    patterns = ("*.md", "coe/*.py", "tests/**/*.py", ".ci/upgrade/*.*")
+    patterns = ("*.md", "coe/*.py", "tests/**/*.py", ".ci/upgrade/*.py")
     tracked = [str(path) for pattern in patterns for path in Path().glob(pattern)]
 
     files = Inputs(dict.fromkeys(tracked, ""))
@@ -151,6 +151,6 @@ def test_each_target_depends_on_its_own_files_and_on_the_package(target, monkeyp
     assert any(fnmatch(path, TEST_FILES[target][0]) for path in inputs)
     assert "coe/serve.py" in inputs
     assert target == "test-upgrade" or {"tests/conftest.py", "tests/support/tiers.py"} <= inputs
-    assert target != "test-upgrade" or ".ci/upgrade/releases.toml" in inputs
-    assert target != "test-life" or ".ci/upgrade/releases.toml" not in inputs
+    assert target != "test-upgrade" or ".ci/upgrade/worker.py" in inputs
+    assert target != "test-life" or ".ci/upgrade/worker.py" not in inputs
     assert {path for path in tracked if "/test_" in path} - inputs

@@ -1,8 +1,7 @@
 """List what an upgrade changes: exit codes, prices, JSON fields, HTTP statuses, pickles, and the files for a cluster.
 
-The old release runs its own examples and journeys. The new one repeats each command in the same folder, on the files
-that the old one had before it. Both also plan randomly drawn projects, and load the old one's pickles. The exit code is
-1 if a difference is not recorded in `releases.toml`.
+The latest release runs its own examples and journeys. The checkout repeats each command in the same folder, on the
+files that the release had before it, and loads the release's pickles. The exit code is 1 if there is a difference.
 """
 
 from __future__ import annotations
@@ -16,23 +15,20 @@ import sys
 import tarfile
 import tempfile
 import time
-import tomllib
 import traceback
 from contextlib import closing
 from functools import partial
 from pathlib import Path
-from typing import Any
 
 from comparison import Comparison
-from drawn import drawn_scenarios
-from kept_layout import layout_scenarios
 from pickles import compare_pickles
 from released import Scenario, example_scenarios, journey_scenarios
 from service import compare_service
 from worker import Worker
 
 CHECKOUT = Path(__file__).resolve().parents[2]
-RELEASES = tomllib.loads(Path(__file__).with_name("releases.toml").read_text(encoding="utf-8"))
+RELEASE = "0.11.0"
+RELEASE_COMMIT = "7bc7125de7a27dc98d24da5d0ef68220d5d9d869"
 
 
 def main() -> int:
@@ -41,48 +37,41 @@ def main() -> int:
 
     with tempfile.TemporaryDirectory(prefix="coe-upgrade-") as temporary:
         work = Path(temporary).resolve()
-        old_tree = _unpack(arguments.old, work)
-        new_tree = CHECKOUT if arguments.new is None else _unpack(arguments.new, work)
-        _use_release(old_tree, work / "home")
+        _unpack_release(work / RELEASE)
+        _use_release(work / RELEASE, work / "home")
 
-        with closing(Worker(new_tree)) as worker:
+        with closing(Worker(CHECKOUT)) as worker:
             comparison = Comparison(worker)
             scenarios = [
                 *example_scenarios(comparison, work / "home"),
                 *journey_scenarios(comparison, work, is_complete=arguments.all),
-                *layout_scenarios(comparison, work),
-                *drawn_scenarios(comparison, work),
                 ("pickles", partial(compare_pickles, comparison, work / "pickles")),
                 ("service", partial(compare_service, comparison, work / "service")),
             ]
             selected = [(name, run) for name, run in scenarios if re.search(arguments.only, name)]
             failures = sum(not _run(scenario) for scenario in selected)
 
-    unrecorded = _print_differences(comparison, arguments.old)
+    _print_differences(comparison)
     print(
-        f"{arguments.old} -> {arguments.new or 'checkout'}: {comparison.commands} commands, "
-        f"{len(comparison.places)} differences, {unrecorded} not recorded, {failures} scenarios did not finish"
+        f"{RELEASE} -> checkout: {comparison.commands} commands, "
+        f"{len(comparison.places)} differences, {failures} scenarios did not finish"
     )
-    return int(bool(unrecorded or failures or not selected))
+    return int(bool(comparison.places or failures or not selected))
 
 
 def _parse_arguments() -> argparse.Namespace:
-    versions = list(RELEASES["commits"])
     parser = argparse.ArgumentParser(prog="python .ci/upgrade", description=__doc__)
-    parser.add_argument("--old", choices=versions, default=versions[-1], help="default: the latest release")
-    parser.add_argument("--new", choices=versions, help="default: the checkout")
     parser.add_argument("--only", default="", help="a regular expression for the names of the scenarios to run")
     parser.add_argument("--all", action="store_true", help="run all journeys of the old release's CI")
     return parser.parse_args()
 
 
-def _unpack(version: str, work: Path) -> Path:
-    """Write a release's source tree into `work`, from the repository's history."""
-    archive = subprocess.check_output(["git", "archive", RELEASES["commits"][version]], cwd=CHECKOUT)
+def _unpack_release(tree: Path) -> None:
+    """Write the release's source tree, from the repository's history."""
+    archive = subprocess.check_output(["git", "archive", RELEASE_COMMIT], cwd=CHECKOUT)
     with tarfile.open(fileobj=io.BytesIO(archive)) as tar:
         tar.extraction_filter = getattr(tarfile, "data_filter", None)
-        tar.extractall(work / version)
-    return work / version
+        tar.extractall(tree)
 
 
 def _use_release(tree: Path, home: Path) -> None:
@@ -113,20 +102,12 @@ def _run(scenario: Scenario) -> bool:
     return True
 
 
-def _print_differences(comparison: Comparison, old: str) -> int:
-    """Print each difference with its first place, and return the number of those that are not recorded."""
-    recorded: list[dict[str, Any]] = [entry for entry in RELEASES.get("corrections", ()) if entry["since"] == old]
-
-    unrecorded = 0
+def _print_differences(comparison: Comparison) -> None:
+    """Print each difference with its first place."""
     for line, places in sorted(comparison.places.items()):
-        reason = next((entry["reason"] for entry in recorded if re.fullmatch(entry["pattern"], line)), None)
-        unrecorded += reason is None
-
         more = f" (and {len(places) - 1} more)" if len(places) > 1 else ""
-        print(f"\n{line}\n    in {places[0]}{more}\n    {reason or 'NOT RECORDED'}")
-
+        print(f"\n{line}\n    in {places[0]}{more}")
     print()
-    return unrecorded
 
 
 if __name__ == "__main__":

@@ -17,14 +17,11 @@ Facts = dict[str, str]
 SECRET = "confidential-customer"
 """The scenarios put this text into their data, so that its copies can be recognized."""
 ABSENT = "absent"
-PRICE = "dollars a month"
-EXCEEDED = "exceeded limit"
 
 _TYPE_NAMES = {bool: "boolean", int: "number", float: "number", str: "string", list: "array", dict: "object"}
 _ENTRY_NAMES = ("member", "name")
 """The fields by which programs look up an entry of an array."""
 _OWN_PROGRAM = re.compile(r"(coe|wheels)/")
-_PRICE_TOLERANCE = 0.005
 
 
 def json_facts(text: str, prefix: str = "") -> Facts:
@@ -99,22 +96,6 @@ def differences(old: Facts, new: Facts) -> list[str]:
         is_addition = subject.startswith(("field ", "entry ")) and before in (ABSENT, "null")
         if before != after and not is_addition and not _has_lost_parent(subject, new):
             lines.append(f"{subject}: {before} -> {after}")
-    return lines
-
-
-def regressions(old: Facts, new: Facts) -> list[str]:
-    """Return a line for each way in which a plan is worse. It may differ, since a new release searches again."""
-    if old["exit code"] != "0":
-        return [] if new["exit code"] == "0" else differences(old, {**old, "exit code": new["exit code"]})
-    if new["exit code"] != "0":
-        return differences(old, new)
-
-    # An array may become empty, such as that of the worker groups.
-    lines = [line for line in differences(old, new) if line.startswith("field ") and "[]: " not in line]
-    if PRICE in old and PRICE in new and float(new[PRICE]) > (1 + _PRICE_TOLERANCE) * float(old[PRICE]):
-        lines.append(f"{PRICE}: {old[PRICE]} -> {new[PRICE]}")
-    if new.get(EXCEEDED) and not old.get(EXCEEDED):
-        lines.append(f"{EXCEEDED}: {new[EXCEEDED]}")
     return lines
 
 

@@ -17,21 +17,40 @@ from typing import Any
 
 import numpy as np
 from comparison import Comparison
-from drawn import write_project
 from facts import ABSENT, Facts
 from pydantic import BaseModel
 
 PICKLES = Path("pickles")
-SEED = 2
-"""The drawn project of this seed has a searched cascade."""
 WORKS = "works"
 _POINTS = np.random.default_rng(0).normal(size=(3000, 3))
 _HAS_EFFECTS = ("bind", "down", "drop_rows", "report", "up")
 
+MODELS = """
+import numpy as np
+
+def _probabilities(score):
+    high = 1 / (1 + np.exp(-np.clip(8 * score, -30, 30)))
+    return np.stack([high, 1 - high], axis=1)
+
+def small(x):
+    return _probabilities(x @ [1, 1, 0.7])
+
+def large(x):
+    return _probabilities(x.sum(axis=1))
+"""
+SETTINGS = """
+models: {small: "point_models:small", large: "point_models:large"}
+data: rows.csv
+machines: [aws/c7i.large]
+timings: {small: {core: {1: 0.03 ms}}, large: {core: {1: 50 ms}}}
+promise: {accuracy: within 5% of large, p99: 2 s, load: {mean: 50/s, peak: 100/s}}
+service: {access: {anyone: true}, scaling: true}
+"""
+
 
 def compare_pickles(comparison: Comparison, folder: Path) -> None:
     """Pickle the public types with the old release, and use them with both."""
-    write_project(folder, SEED)
+    _write_project(folder)
     with chdir(folder):
         PICKLES.mkdir()
         for name, value in _public_values().items():
@@ -44,6 +63,15 @@ def compare_pickles(comparison: Comparison, folder: Path) -> None:
     kept = {subject: result for subject, result in old.items() if not result.startswith("raises")}
     changed = (subject for subject in sorted(kept) if new.get(subject) != kept[subject])
     comparison.add_lines("pickles", [f"pickled {s}: {kept[s]} -> {new.get(s, ABSENT)}" for s in changed])
+
+
+def _write_project(folder: Path) -> None:
+    folder.mkdir()
+    (folder / "point_models.py").write_text(MODELS)
+    (folder / "coe.yaml").write_text(SETTINGS)
+
+    lines = (f"{x},{y},{z},{'high' if x + y + z > 0 else 'low'}\n" for x, y, z in _POINTS[:600].round(4))
+    (folder / "rows.csv").write_text("x,y,z,label\n" + "".join(lines))
 
 
 def _public_values() -> dict[str, Any]:

@@ -81,7 +81,7 @@ def _run_target(folder: Path, target: str, commit: str) -> None:
 
     # The user's own options are dropped, because they could select fewer tests.
     environment = os.environ | {"PYTEST_ADDOPTS": shlex.quote(f"--resume={tests_file}")}
-    result = subprocess.run(["make", target, "ONLY=", "OLD=", "NEW=", "QUICK="], env=environment, check=False)
+    result = subprocess.run(["make", target, "ONLY=", "QUICK="], env=environment, check=False)
 
     outcome = "failed" if result.returncode else "incomplete" if _unexpected_skips(tests_file, target) else "passed"
     record_outcome(folder / TARGETS_FILE, target, outcome)

@@ -49,29 +49,5 @@ def test_a_lost_field_is_listed_even_if_its_name_has_dots():
     ]
 
 
-CHECKED = {"exit code": "0", facts.PRICE: "401.00", **facts.json_facts(json.dumps({"audits": {"share": 0.02}, **PLAN}))}
-
-
-@pytest.mark.parametrize(
-    ("changes", "expected"),
-    [
-        pytest.param({facts.PRICE: "496.00"}, ["dollars a month: 401.00 -> 496.00"], id="higher-price"),
-        pytest.param({facts.PRICE: "300.00"}, [], id="lower-price"),
-        pytest.param({"exit code": "3"}, ["exit code: 0 -> 3"], id="no-plan"),
-        pytest.param({"field .audits": "null"}, ["field .audits: object -> null"], id="lost-audits"),
-        pytest.param({"entry .placements[member=left]": facts.ABSENT}, [], id="other-models"),
-        pytest.param({"field .placements[]": facts.ABSENT}, [], id="empty-array"),
-    ],
-)
-def test_a_drawn_project_may_get_another_plan_but_no_worse_one(changes, expected):
-    assert facts.regressions(CHECKED, CHECKED | changes) == expected
-
-
-def test_a_drawn_project_without_a_plan_may_get_one_but_no_other_error():
-    assert facts.regressions({"exit code": "3"}, CHECKED) == []
-    assert facts.regressions({"exit code": "3"}, {"exit code": "3"}) == []
-    assert facts.regressions({"exit code": "3"}, {"exit code": "1"}) == ["exit code: 3 -> 1"]
-
-
 def test_another_exit_code_hides_its_consequences():
     assert facts.differences({"exit code": "0", "field .": "object"}, {"exit code": "2"}) == ["exit code: 0 -> 2"]
