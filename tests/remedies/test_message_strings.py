@@ -8,7 +8,7 @@ from pathlib import Path
 
 import typer
 
-from coe.cli import legacy, main
+from coe.cli import main
 
 ROOT = Path(__file__).parents[2]
 VALUE = "VALUE"
@@ -67,10 +67,9 @@ def _strings_in(node):
 
 @cache
 def options_by_command():
-    """Return the options of every command, such as `import prices`, those of release 0.1.0 included."""
+    """Return the options of every command, such as `import prices`."""
     current = typer.main.get_command(main.app)
     pending = [(verb, current.get_command(None, verb)) for verb in main.VERBS]
-    pending += typer.main.get_command(legacy.app).commands.items()
 
     options = {}
     while pending:
