@@ -1,4 +1,7 @@
-"""A covering array: few combinations of factors, in which every possible pair of levels occurs."""
+"""A covering array: few combinations of factors, in which every possible pair of levels occurs.
+
+Further combinations can be added for conditions on more than two factors.
+"""
 
 from __future__ import annotations
 
@@ -40,6 +43,50 @@ def covering_array(factors: Factors, excluded: Sequence[Condition], seed: int) -
             array.append(row)
             uncovered -= pairs_in(row)
     return array
+
+
+def extended(
+    array: Sequence[Combination],
+    wanted: Sequence[Condition],
+    factors: Factors,
+    excluded: Sequence[Condition],
+    seed: int,
+) -> list[Combination]:
+    """Return the array with further combinations, so that every possible `wanted` condition holds for one of them."""
+    rng = random.Random(seed)
+    rows = list(array)
+    missing = [condition for condition in wanted if not any(holds(condition, row) for row in rows)]
+    missing = [condition for condition in missing if _satisfying(condition, factors, excluded, rng)]
+
+    while missing:
+        # A new row takes on as many of the missing conditions as fit together.
+        joint: Condition = {}
+        for condition in missing:
+            narrower = _both(joint, condition)
+            if candidate := _satisfying(narrower, factors, excluded, rng):
+                joint, row = narrower, candidate
+
+        rows.append(row)
+        missing = [condition for condition in missing if not holds(condition, row)]
+    return rows
+
+
+def _both(first: Condition, second: Condition) -> Condition:
+    shared = {factor: set(first[factor]) & set(second[factor]) for factor in first if factor in second}
+    return {**first, **second, **shared}
+
+
+def _satisfying(
+    condition: Condition, factors: Factors, excluded: Sequence[Condition], rng: random.Random
+) -> Combination | None:
+    """Return a combination for which a condition holds, or None if all such combinations are excluded."""
+    if not all(condition.values()):
+        return None
+
+    # The condition's factors are chosen first, so that a conflict is found early.
+    narrowed = {factor: sorted(levels) for factor, levels in condition.items()}
+    others = {factor: levels for factor, levels in factors.items() if factor not in narrowed}
+    return complete({}, narrowed | others, excluded, set(), rng)
 
 
 def complete(

@@ -2,14 +2,19 @@
 
 A journey is one generated project and the commands that a user runs on it. A project that coe refuses would hide the
 faults of its other pairs, so such combinations are kept out of the covering array, and get one journey each.
+
+Pairs alone miss the code that only three factors together select: the kind of model, labels and students decide how
+predictions are computed. Each such path therefore also meets every level of every other factor.
 """
 
 from __future__ import annotations
 
 import random
-from dataclasses import astuple, dataclass
+from dataclasses import asdict, astuple, dataclass
+from functools import cache
+from itertools import product
 
-from tests.journeys.covering import Condition, complete, covering_array
+from tests.journeys.covering import Condition, complete, covering_array, extended, holds
 
 SEED = 0
 
@@ -83,6 +88,27 @@ REFUSALS = (
 )
 EXCLUDED = (*IMPOSSIBLE, *(refusal.condition for refusal in REFUSALS))
 
+_OWN_STAGES = ("transformers", "hosted", "recorded")
+"""The kinds of model with steps of their own: a run on a sample, paid requests, and no run at all."""
+_LABEL_FREE = ("differs", "differs_recall", "differs_budget")
+PATHS: tuple[Condition, ...] = tuple(
+    {"model": models, "guarantee": guarantees, "students": students}
+    for models, guarantees, students in product(
+        (*({model} for model in _OWN_STAGES), _other_than("model", *_OWN_STAGES)),
+        (_other_than("guarantee", *_LABEL_FREE), set(_LABEL_FREE)),
+        ({"no_students"}, _other_than("students", "no_students")),
+    )
+)
+"""The ways in which a project's predictions are computed."""
+
+EARLY_RESULTS: Condition = {
+    "model": {"transformers"},
+    "guarantee": _other_than("guarantee", *_LABEL_FREE),
+    "students": {"no_students"},
+    "load": {"trace"},
+}
+"""A Hugging Face model with labels and a load file. Its early results need the promise before the load is read."""
+
 
 @dataclass(frozen=True)
 class Journey:
@@ -112,7 +138,7 @@ class Journey:
 
     @property
     def is_label_free(self) -> bool:
-        return self.guarantee.startswith("differs")
+        return self.guarantee in _LABEL_FREE
 
     @property
     def long_texts(self) -> str:
@@ -122,9 +148,27 @@ class Journey:
         return "reject" if self.model == "transformers" and self.scaling == "autoscaled" else "truncate"
 
 
-def all_journeys() -> list[Journey]:
-    """Return journeys that must succeed, and that cover all pairs of levels."""
-    return [Journey(**row) for row in covering_array(FACTORS, EXCLUDED, SEED)]
+def levels_on_paths() -> list[Condition]:
+    """Return a condition for each of the `PATHS` with each level of each factor that does not select it."""
+    return [
+        {**path, factor: {level}}
+        for path in PATHS
+        for factor, levels in FACTORS.items()
+        if factor not in path
+        for level in levels
+    ]
+
+
+@cache
+def _pairwise_journeys() -> tuple[Journey, ...]:
+    return tuple(Journey(**row) for row in covering_array(FACTORS, EXCLUDED, SEED))
+
+
+@cache
+def all_journeys() -> tuple[Journey, ...]:
+    """Return journeys that must succeed, and that cover all pairs of levels, and all levels on each path."""
+    pairwise = [asdict(journey) for journey in _pairwise_journeys()]
+    return tuple(Journey(**row) for row in extended(pairwise, levels_on_paths(), FACTORS, EXCLUDED, SEED))
 
 
 def refused_journey(refusal: Refusal) -> Journey:
@@ -135,8 +179,8 @@ def refused_journey(refusal: Refusal) -> Journey:
 
 
 def sample_journeys() -> list[Journey]:
-    """Return a seeded sample of `all_journeys` in which every level of every factor occurs."""
-    journeys = all_journeys()
+    """Return a seeded sample of `all_journeys` in which every level of every factor occurs, and `EARLY_RESULTS`."""
+    journeys = list(_pairwise_journeys())
     random.Random(SEED).shuffle(journeys)
     missing = {level for levels in FACTORS.values() for level in levels}
 
@@ -145,4 +189,6 @@ def sample_journeys() -> list[Journey]:
         best = max(journeys, key=lambda journey: len(missing.intersection(astuple(journey))))
         sample.append(best)
         missing -= set(astuple(best))
-    return sample
+
+    early_results = next(journey for journey in all_journeys() if holds(EARLY_RESULTS, asdict(journey)))
+    return [*sample, early_results]

@@ -149,7 +149,6 @@ def generated_project(journey: Journey, store: ModelStore, root: Path) -> Iterat
 def _settings(project: JourneyProject) -> dict[str, Any]:
     journey = project.journey
     settings = {
-        "defaults": 2,
         "models": {name: model.entry for name, model in project.models.items()},
         "data": _data(project),
         "machines": _machines(journey),
