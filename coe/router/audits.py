@@ -36,10 +36,6 @@ MAX_SLO_FRACTION = 0.5
 
 A query may have to wait for that batch, and a call that exceeds the SLO counts as late.
 """
-DEFAULT_SHARE = 0.02
-"""The share of early answers that are audited by default."""
-DEFAULT_BUDGET_FRACTION = 0.02
-"""The default audit budget, as a fraction of the plan's cost."""
 HALVING_AUDITS = 10
 """The audit probability halves for each this many audits of backlog, or with `tighten` of overdraft."""
 MAX_CLASS_THRESHOLD = 0.99
@@ -277,19 +273,6 @@ def audit_dependence(cascade: Cascade, share: float) -> float:
     if certificate is None or certificate.groups is None:
         return 1.0
     return 1 + share * (certificate.groups.max_rows - 1)
-
-
-def default_audits(plan: Plan) -> Audits | None:
-    """Return the default audits of a plan without labels, for which they are the only sign of drift.
-
-    Returns None if the plan has labels, gives no early answers, or has a certificate that audits cannot refute.
-    """
-    if not plan.workload.is_label_free or len(plan.cascade.tiers) == 1 or not audits_can_refute(plan.cascade):
-        return None
-
-    budget_usd_per_hour = DEFAULT_BUDGET_FRACTION * plan.cost.usd_per_hour_allocation
-    min_usd_per_hour = 2 * plan.router.replicas * usd_per_audit(plan)  # Two audits per router.
-    return Audits(share=DEFAULT_SHARE, usd_per_hour=max(budget_usd_per_hour, min_usd_per_hour))
 
 
 def with_alert_threshold(audits: Audits, plan: Plan, predictions: PredictionTable) -> Audits:

@@ -158,7 +158,7 @@ def _timely_or_late_fleet(request: PlanRequest, *, frees_gpus: bool) -> FleetRes
 
 def describe_extra_routers(saving: float) -> str:
     """Return the sentence on `SolverReport.extra_routers_saving`."""
-    return f"With `extra_routers: true`, the fleet for the peak load costs {saving:.1%} less."
+    return f"With routers on several nodes, the fleet for the peak load costs {saving:.1%} less."
 
 
 # --- The fewest GPUs ---

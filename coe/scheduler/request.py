@@ -40,7 +40,6 @@ class PlanRequest(PlanningInputs):
         load: The load over time, whose peak is the workload's rate. None is a constant load.
         scaling: The autoscaling settings, or None for a fixed fleet.
         has_audits: Whether a cascade of one tier gets the reference model beside it, for audits.
-        has_free_audits: Whether it gets the reference model for the default audits, if that costs nothing.
         is_shadow: Whether the reference model answers every query, while the cascade is only compared with it.
         certify_without: Returns a cascade without some of its models, if one can be certified. If None, the plan says
             nothing about the loss of a voter.
@@ -67,7 +66,6 @@ class PlanRequest(PlanningInputs):
     load: LoadCurve | None = None
     scaling: Scaling | None = None
     has_audits: bool = False
-    has_free_audits: bool = False
     is_shadow: bool = False
     certify_without: Callable[[Cascade, Collection[str]], Cascade | None] | None = field(default=None, compare=False)
     may_add_router_nodes: bool = False

@@ -135,7 +135,7 @@ class PretrainedRecipe(Recipe):
 
     encoder: ClassVar[PretrainedEncoder]
     is_large: ClassVar[bool] = False
-    """Whether training takes minutes, so that it needs `strong_students` and prices at which it can pay."""
+    """Whether training takes minutes, so that it needs prices at which it can pay."""
 
     @abstractmethod
     def write_float16(self, trained: Path, folder: Path) -> None:

@@ -7,7 +7,7 @@ from __future__ import annotations
 
 import json
 import shlex
-from collections.abc import Callable, Mapping
+from collections.abc import Callable
 from dataclasses import asdict, replace
 from functools import cached_property, partial
 from pathlib import Path
@@ -16,9 +16,7 @@ from typing import TYPE_CHECKING
 from coe.errors import CannotCertify, Command, GateExceeded, InvalidInput, Problem, command_folder
 from coe.members.deployment_entry import running_applications
 from coe.project import consent
-from coe.project.defaults_change import KEY as DEFAULTS
-from coe.project.defaults_change import defaults_change
-from coe.project.folder import log, run_as_reader
+from coe.project.folder import run_as_reader
 from coe.project.history import pinned_histories
 from coe.project.kind import (
     BenchOptions,
@@ -128,18 +126,14 @@ class Classifiers(ProjectKind):
         from coe.project.classifiers.check.placement_choice import placement_text
         from coe.project.classifiers.keys.placement_key import plan_as_yaml
 
-        unpriced = self._unpriced(options.what_if)
         if options.as_json:
-            return Output(verbatim=plan.model_dump_json(indent=1, exclude_none=True), notes=unpriced)
+            return Output(verbatim=plan.model_dump_json(indent=1, exclude_none=True))
         if options.as_yaml:
-            return Output(verbatim=plan_as_yaml(plan), notes=unpriced)
+            return Output(verbatim=plan_as_yaml(plan))
 
         if options.what_if:
             changes = ", ".join(f"{key}={value}" for key, value in options.what_if.items())
-            output = _plan_diff(current, plan, ("now", changes), max_increase=None)
-            if DEFAULTS in options.what_if:
-                return Output(self._defaults_text(options.what_if, plan, output.verbatim))
-            return output
+            return _plan_diff(current, plan, ("now", changes), max_increase=None)
         if options.against is not None:
             before = files.read(options.against, Plan)
             return _plan_diff(before, plan, (str(options.against), "now"), options.max_increase)
@@ -160,33 +154,6 @@ class Classifiers(ProjectKind):
         trade_offs = "\n".join(self._trade_offs(plan).lines())
         paragraphs = (self.results.estimate().details(), placement, trade_offs, plan.explain(self.results.profiles()))
         return Output("\n\n".join(filter(None, paragraphs)))
-
-    def _defaults_text(self, what_if: Mapping[str, str], plan: Plan, comparison: str) -> str:
-        """Return the keys that another table of defaults would set, the compared plans, and what those leave out."""
-        from coe.project.classifiers.check.newer_defaults import is_covered_by_tip, keys_without_effect
-        from coe.project.classifiers.keys.monitoring import audit_forecast, audits_of, monitoring_line
-
-        change = defaults_change(self.results, what_if[DEFAULTS])
-        keys = change.describe(skipped=keys_without_effect(self.results.stages))
-
-        # A plan's cost has no fees for audits.
-        table = self.results.predictions()
-        forecast = audit_forecast(plan, audits_of(change.settings, plan, table), table)
-        audits = monitoring_line(change.settings, plan, forecast) if ("monitoring",) in change.rows else ""
-
-        check = self.results.estimate(is_brief=True)
-        estimates = [note for note in check.all_notes if is_covered_by_tip(check, note)]
-        remarks = "\n".join(filter(None, [audits, *self._unpriced(what_if), *estimates]))
-        return "\n\n".join([keys, comparison.rstrip(), remarks])
-
-    def _unpriced(self, what_if: WhatIf) -> list[str]:
-        """Return a sentence for each consequence of a what-if that its plan leaves out."""
-        if not what_if or DEFAULTS not in what_if:
-            return []
-
-        from coe.project.classifiers.check.newer_defaults import unpriced_lines
-
-        return unpriced_lines(defaults_change(self.results, what_if[DEFAULTS]), self.results.stages)
 
     def _trade_offs(self, plan: Plan) -> TradeOffs:
         from coe.scheduler.trade_offs import trade_offs
@@ -342,13 +309,9 @@ class Classifiers(ProjectKind):
     def estimate(self, load: Load, what_if: WhatIf, *, is_brief: bool = False) -> Check:
         from coe.project.classifiers.shared_check import check_with_record
 
-        for line in self._unpriced(what_if):
-            log.warning(line)
         return check_with_record(self.results, load, what_if, is_brief=is_brief)
 
     def find_plan(self, load: Load, what_if: WhatIf) -> Plan:
-        for line in self._unpriced(what_if):
-            log.warning(line)
         return self.results.stages.plans.plan(load=load, what_if=what_if)
 
     def cost_report(self) -> Report:

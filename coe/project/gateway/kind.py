@@ -8,8 +8,6 @@ from typing import TYPE_CHECKING
 
 from coe.errors import Command, InvalidInput, Problem
 from coe.project import consent
-from coe.project.defaults_change import KEY as DEFAULTS
-from coe.project.defaults_change import defaults_change
 from coe.project.file import FILE
 from coe.project.kind import (
     BenchOptions,
@@ -73,18 +71,8 @@ class Gateway(ProjectKind):
         raise self._no_plan()
 
     def plan(self, options: PlanOptions, notify: Notify) -> Output:
-        del notify
-        if DEFAULTS in options.what_if:
-            return self._describe_defaults(options)
+        del options, notify
         raise self._no_plan()
-
-    def _describe_defaults(self, options: PlanOptions) -> Output:
-        """List what another table of defaults would set. None of a gateway's keys affects its cost."""
-        if len(options.what_if) > 1 or options.as_json:
-            raise InvalidInput(Problem("--what-if defaults", "changes no plan of a gateway", remedy="run it alone"))
-
-        change = defaults_change(self.project, options.what_if[DEFAULTS])
-        return Output(f"{change.describe()}\n\nThe cost does not change.")
 
     def simulate(self, options: SimulateOptions) -> Output:
         del options

@@ -7,7 +7,6 @@ from pathlib import Path
 from typing import TYPE_CHECKING, Any
 
 from coe.errors import Command, GateExceeded, Infeasible, InvalidInput, Problem
-from coe.project.defaults_change import KEY as DEFAULTS
 from coe.project.file import FILE
 from coe.project.gateway.kind import Gateway, refuse_options
 from coe.project.kind import Load, Output, PlanOptions, SimulateOptions, WhatIf, json_text, written_files_note
@@ -54,9 +53,6 @@ class SelfHosted(Gateway):
         from coe.servers.planning.report import difference_text, plan_text
 
         refuse_options(svg=options.svg, regions=options.regions, yaml=options.as_yaml, trial=options.trial)
-        if DEFAULTS in options.what_if:
-            return self._describe_defaults(options)
-
         self._need_promise()
         if options.measure is not None:
             from coe.project.servers.measuring import measure_servers

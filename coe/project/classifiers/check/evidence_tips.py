@@ -1,9 +1,8 @@
-"""What a service's measurements could save: less headroom, and the trial of another GPU type."""
+"""What the trial of another GPU type could save, given a service's measurements."""
 
 from __future__ import annotations
 
 from collections.abc import Iterator
-from dataclasses import replace
 from functools import partial
 
 from coe.errors import Command
@@ -11,58 +10,11 @@ from coe.project.classifiers.stages.plans import Plans
 from coe.project.classifiers.stages.stored_results import stored_advice
 from coe.project.classifiers.stages.trial import describe_rent
 from coe.project.on_cluster import last_served
-from coe.report.findings.replanning import MIN_SAVING
-from coe.report.money import dollars, monthly
 from coe.report.pricing.timeline import is_stand_in
-from coe.scheduler.automatic_target import describe_targets, obstacle
 from coe.scheduler.request import PlanRequest
-from coe.scheduler.schedule import schedule
 from coe.scheduler.trials import FAST_END, PromisingType, can_be_tried, promising_type, untried_type
 from coe.types import Offer, Plan
 from coe.types.notes import Note
-
-
-def headroom_notes(plans: Plans, plan: Plan, request: PlanRequest) -> Iterator[Note]:
-    """Say why `target_utilization: auto` keeps the default, or what it would save a project without a target."""
-    promise = plans.project.file.promise
-    if promise is None or request.is_hypothetical or request.measured_targets:
-        return
-    if plan.observations is None or _has_autoscaling_target(plan, request):
-        return
-
-    if plans.project.file.has_table_value("promise.target_utilization"):
-        return
-
-    if promise.target_utilization == "auto":
-        reason = obstacle(request, plan.observations) or "the SLO needs it, or a model's full batches are not measured"
-        default = request.workload.target_utilisation
-        yield Note("awaiting_evidence", f"`target_utilization: auto` stays at {default:.0%}: {reason}.")
-    elif "target_utilization" not in promise.model_fields_set:
-        yield from _automatic_target_tip(plans, plan, plans.with_automatic_target(request))
-
-
-def _has_autoscaling_target(plan: Plan, request: PlanRequest) -> bool:
-    """Return whether the user or a recorded load has set an autoscaled service's target."""
-    if request.scaling is None:
-        return False
-    return request.scaling.target_utilization is not None or (plan.month is not None and bool(plan.month.headroom))
-
-
-def _automatic_target_tip(plans: Plans, plan: Plan, automatic: PlanRequest) -> Iterator[Note]:
-    if not automatic.measured_targets:
-        return
-
-    priced = replace(automatic.for_price_only(), progress=None)
-    usd = stored_advice(plans.project, "automatic-cost", float, priced, lambda: monthly(schedule(priced)).usd)
-
-    planned_usd = monthly(plan).usd
-    if usd < (1 - MIN_SAVING) * planned_usd:
-        yield Note(
-            "automatic_target",
-            f"The service's measurements allow a target utilization of {describe_targets(automatic.measured_targets)}: "
-            f"{dollars(usd)} a month instead of {dollars(planned_usd)}. Write `target_utilization: auto` in `promise`.",
-            saved_usd=planned_usd - usd,
-        )
 
 
 def trial_notes(plans: Plans, plan: Plan, request: PlanRequest) -> Iterator[Note]:

@@ -56,8 +56,6 @@ class CheckFindings:
         owned_fleet: The free GPUs and the highest load, if the plan runs on owned or reserved GPU servers.
         log_status: Whether the reference model was compared with its logged answers, in words; empty without a log.
         recall_losses: The rare classes of which the plan finds materially less than the user's model does.
-        newer_defaults: The keys that the newest table of defaults would change. Its tip is not among `notes`, because
-            programs treat those as warnings.
     """
 
     name: str
@@ -83,7 +81,6 @@ class CheckFindings:
     owned_fleet: OwnedFleet | None = None
     log_status: str = ""
     recall_losses: tuple[RecallLoss, ...] = ()
-    newer_defaults: tuple[str, ...] = ()
 
     @property
     def is_choice_open(self) -> bool:

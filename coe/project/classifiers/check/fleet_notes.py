@@ -47,8 +47,11 @@ def solver_notes(plan: Plan) -> Iterator[Note]:
         yield Note("no_latency_margin", NO_MARGIN)
 
     if saving := plan.solver.extra_routers_saving:
-        tip = describe_extra_routers(saving)
-        yield Note("extra_routers_are_cheaper", f"{tip} Routers on several nodes need tokens: `coe token new`.")
+        remedy = (
+            "They listen on all addresses, so they need tokens: run `coe token new --name NAME --add tokens.yaml`, "
+            "write `service: {access: {tokens: tokens.yaml}}`, and remove any `service.host`."
+        )
+        yield Note("extra_routers_are_cheaper", f"{describe_extra_routers(saving)} {remedy}")
 
 
 def fleet_notes(plan: Plan, scaling: Scaling) -> Iterator[Note]:

@@ -8,7 +8,6 @@ from coe.data.labels import in_yaml
 from coe.errors import Command
 from coe.project.classifiers.check.cheaper_model import CheaperModel, serve_anyway_advice
 from coe.project.classifiers.check.findings import CheckFindings
-from coe.project.classifiers.check.newer_defaults import defaults_tips
 from coe.project.classifiers.check.outage_text import outage_lines
 from coe.project.classifiers.check.paid_notes import paid_capacity_line
 from coe.project.classifiers.check.plan_text import passed_over
@@ -30,7 +29,6 @@ def all_notes(check: CheckFindings) -> tuple[Note, ...]:
         *load_balancer_notes(plan),
         *sorted(cost_tips(check), key=lambda tip: -tip.saved_usd),
         *with_code("simpler_cascade", [str(check.simpler_option or "")]),
-        *defaults_tips(check),
         *_remarks(check),
     ]
     return tuple(dict.fromkeys(notes))

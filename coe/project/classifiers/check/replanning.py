@@ -12,7 +12,7 @@ import numpy as np
 from coe.cost.fees import HOSTED, deployment_placements
 from coe.cost.machines import is_part_of_here
 from coe.errors import Command, Infeasible
-from coe.project.classifiers.check.evidence_tips import headroom_notes, trial_notes
+from coe.project.classifiers.check.evidence_tips import trial_notes
 from coe.project.classifiers.check.plan_text import node_list
 from coe.project.classifiers.check.served_version import changed_files, changed_models
 from coe.project.classifiers.stages.pipeline import Stages
@@ -56,7 +56,6 @@ def replanning_notes(project: ProjectFolder, stages: Stages, plan: Plan, request
         yield from _measured_notes(plan, plan.observations.timings)
         yield from _awaited_batches(plan, plan.observations.timings)
     yield from _contradictions(stages, plan, request)
-    yield from headroom_notes(stages.plans, plan, request)
     yield from trial_notes(stages.plans, plan, request)
 
 

@@ -22,7 +22,6 @@ from coe.project.classifiers.check.accuracy_text import (
     why_reference_alone,
 )
 from coe.project.classifiers.check.findings import CheckFindings, LabeledAccuracy
-from coe.project.classifiers.check.newer_defaults import defaults_tips, is_covered_by_tip
 from coe.project.classifiers.check.note_list import (
     all_notes,
     cost_tips,
@@ -319,26 +318,25 @@ class Check(CheckFindings):
         return "" if self.recall_losses else worst_recall_line(self.plan, self.classes)
 
     def _is_monitoring_notable(self) -> bool:
-        """Return whether audits cost extra, or are absent for a reason that the tip on `defaults` does not cover."""
+        """Return whether audits cost extra, or are absent."""
         if self.audits is None:
-            return "monitoring" not in self.newer_defaults
+            return True
         return bool(self.audits.fees_usd_per_month) or self.plan.audit_tier_usd_per_month >= 0.01
 
     def _shown_tips(self) -> Iterator[Note]:
-        """Yield the best tip that repeats no other advice, and the tip on `defaults`."""
+        """Yield the best tip that repeats no other advice."""
         if self.refusal or self.is_choice_open:
             return
 
-        tips = [tip for tip in cost_tips(self) if not is_covered_by_tip(self, tip)]
+        tips = list(cost_tips(self))
         if any(warning.code in _AUTOSCALING_WARNINGS for warning in listed_warnings(self)):
             tips = [tip for tip in tips if tip.code != "autoscaling"]
 
         if tips:
             yield max(tips, key=lambda tip: tip.saved_usd)
-        yield from defaults_tips(self)
 
     def _warning_paragraph(self) -> list[str]:
-        warnings = [f"  - {warning}" for warning in listed_warnings(self) if not is_covered_by_tip(self, warning)]
+        warnings = [f"  - {warning}" for warning in listed_warnings(self)]
         return ["Warnings", *warnings] if warnings else []
 
     def _fleet_lines(self) -> Iterator[str]:

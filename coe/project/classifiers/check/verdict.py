@@ -23,7 +23,6 @@ from coe.project.classifiers.check.image_notes import image_notes
 from coe.project.classifiers.check.instance_notes import find_cheaper_types, int8_notes
 from coe.project.classifiers.check.loading_memory import loading_notes
 from coe.project.classifiers.check.more_rows import more_rows_note
-from coe.project.classifiers.check.newer_defaults import newer_default_keys
 from coe.project.classifiers.check.owned_gpus import find_owned_fleet
 from coe.project.classifiers.check.paid_notes import paid_key_notes
 from coe.project.classifiers.check.recall_text import plan_recall_losses
@@ -108,7 +107,7 @@ def check_project(
             *replanning_notes(project, stages, plan, request),
             *_bottleneck_notes(project, plan, request),
             *loading_notes(plan, stages.timings.profiles()),
-            *image_notes(stages.plans, plan, request),
+            *image_notes(stages.plans, plan),
             *client_notes(file, plan),
             *(daily_peak_notes(project, plan, request) if may_be_peak and is_brief else ()),
         ),
@@ -122,7 +121,6 @@ def check_project(
         audits=forecast,
         monitoring=monitoring_line(file, plan, forecast),
         refutation=live.refutation,
-        newer_defaults=newer_default_keys(project),
         owned_fleet=None if refusal else find_owned_fleet(project, plan, request),
         daily_cycle=stages.plans.daily_cycle_plan(plan, request) if may_be_peak and not is_brief else None,
     )

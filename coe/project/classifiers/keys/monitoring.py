@@ -2,6 +2,8 @@
 
 from __future__ import annotations
 
+from collections.abc import Iterator
+
 from coe.cost.fees import call_fee_usd, servers_usd_per_hour
 from coe.cost.model import HOURS_PER_MONTH, SECONDS_PER_HOUR
 from coe.errors import InvalidInput, Problem
@@ -21,7 +23,6 @@ from coe.router.audit_sizing import (
 from coe.router.audits import (
     audited_class_limits,
     audits_can_refute,
-    default_audits,
     measured_threshold,
     with_alert_threshold,
 )
@@ -46,7 +47,7 @@ def audits_of(file: ProjectFile, plan: Plan, predictions: PredictionTable) -> Au
     if len(plan.cascade.tiers) == 1 and not is_shadow:
         return None
     if not file.asks_for_audits and not is_shadow:
-        return None if "audits" in file.service.model_fields_set else default_audits(plan)
+        return None
 
     settings = file.service.audits or AuditSettings()
     values = settings.model_dump()
@@ -108,18 +109,25 @@ def monitoring_line(file: ProjectFile, plan: Plan, forecast: AuditForecast | Non
         return " ".join(filter(None, sentences))
     if not needs_monitoring(plan):
         # With `best`, a cheap model may have become the reference without the user's knowledge.
-        is_requested = file.asks_for_audits and not file.has_table_value("monitoring")
+        is_requested = file.asks_for_audits and (file.monitoring == "shadow" or file.service.audits is not None)
         is_unexpected = is_requested and file.reference == BEST and not file.cascade
         return f"No audits: {reference} is the most accurate model, and thus the reference." if is_unexpected else ""
 
     if not file.asks_for_audits:
-        remedy = "remove `service.audits`, and add" if "audits" in file.service.model_fields_set else "add"
-        return f"{not_monitored(plan)} To detect drift, {remedy} `monitoring: audits`."
+        return f"{not_monitored(plan)} To detect drift, remove {' and '.join(_lines_against_audits(file))}."
     if reference in plan.cascade.members:
         return f"{not_monitored(plan)} Audits need {reference} in a later tier."
     return (
         f"{not_monitored(plan)} Audits need a replica of {reference}, which cannot be placed on these instance types."
     )
+
+
+def _lines_against_audits(file: ProjectFile) -> Iterator[str]:
+    """Yield the settings that turn audits off."""
+    if file.monitoring is None:
+        yield "`monitoring: null`"
+    if "audits" in file.service.model_fields_set:
+        yield "`audits: null` under `service`"
 
 
 def _has_idle_servers_for(plan: Plan, forecast: AuditForecast) -> bool:

@@ -310,7 +310,7 @@ class Cascades:
     @property
     def _is_fine(self) -> bool:
         """Whether paths have fine thresholds. A budget tests no path."""
-        return self._project.file.fine_thresholds and self._requirements.workload().limits_loss
+        return self._requirements.workload().limits_loss
 
     @property
     def _learns_gates(self) -> bool:

@@ -33,7 +33,7 @@ from coe.project.classifiers.stages.reference_answers import reference_predictio
 from coe.project.classifiers.stages.round_files import StoredRound
 from coe.project.classifiers.stages.served_answers import ServedAnswers
 from coe.project.classifiers.stages.student_choice import StudentChoice
-from coe.project.folder import ProjectFolder, location, log
+from coe.project.folder import ProjectFolder, location
 from coe.project.reading import lock_reader
 from coe.students.cross_validation import out_of_fold_outputs
 from coe.students.derived import Float16
@@ -283,18 +283,18 @@ class Distillation:
         rows = self._inputs.rows
         if not self._trains_on_file:
             return RowDivision.without_training(rows)
-        if self._project.file.cross_validation and self.can_cross_validate:
+        if self._can_cross_validate:
             return RowDivision.cross_validated(rows, self._certification_rows_needed())
         return RowDivision.with_calibration_split(rows)
 
     @property
-    def can_cross_validate(self) -> bool:
-        """Whether `cross_validation` applies.
+    def _can_cross_validate(self) -> bool:
+        """Whether the search may use the students' out-of-fold outputs.
 
         Random folds would mix the past and the future, and a student of images would read them again for each fold.
         """
         pool = self._inputs.pool
-        return self._trains_on_file and self._inputs.rows.blocks is None and not (pool.is_picture or pool.is_pixels)
+        return self._inputs.rows.blocks is None and not (pool.is_picture or pool.is_pixels)
 
     @property
     def _trains_on_file(self) -> bool:
@@ -411,24 +411,17 @@ class Distillation:
                     ):
                         outcomes[recipe.name] = outcome
 
+            # No test may spend live queries on a cascade that lacks a student only for now.
             if isinstance(failure := outcomes.get(recipe.name), TransientFailure):
-                self._raise_or_warn(failure)
+                raise Unavailable(
+                    f"{failure}\nNo queries or error budget were spent. Fix this and repeat the command, or list only "
+                    "other recipes under `students` in coe.yaml"
+                )
 
         if newer:
             names = ", ".join(recipe.name for recipe in newer)
             outcomes[""] = f"The stored students are kept. To try newer recipes too ({names}), delete {STUDENTS}/."
         return outcomes
-
-    def _raise_or_warn(self, failure: TransientFailure) -> None:
-        """With `strict_rounds`, stop before a test spends live queries on a cascade that lacks a student."""
-        if self._project.file.service.strict_rounds:
-            raise Unavailable(
-                f"{failure}\nNo queries or error budget were spent. Fix this and repeat the command, or list only "
-                "other recipes under `students` in coe.yaml"
-            )
-
-        tip = "To stop before the test in such a case, write `strict_rounds: true` under `service` in coe.yaml."
-        log.warning("%s\n%s", failure, tip)
 
     def _newer_than_stored(self, fingerprints: Mapping[Recipe, str]) -> list[Recipe]:
         """Return the unnamed recipes that were not on offer when the stored students were trained.

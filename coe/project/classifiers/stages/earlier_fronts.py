@@ -1,7 +1,7 @@
 """The tested fronts that a search at other costs has replaced. Their certificates still hold.
 
 They are stored beside the current front, and count only as long as they differ from it in nothing but the costs
-or `fine_thresholds`.
+or the spacing of the thresholds.
 """
 
 from __future__ import annotations

@@ -140,7 +140,7 @@ class Inputs:
         assert rows.found is not None
         if rows.is_picture and project.file.preprocessing == "fast":
             members = [with_fast_preprocessing(member) for member in members]
-        if project.file.tokenization == "pipelined" and not (rows.is_picture or rows.found.has_images):
+        if not (rows.is_picture or rows.found.has_images):
             members = [_with_pipelined_tokenization(member) for member in members]
 
         members = [long_texts.with_long_texts(member, project.file.long_texts) for member in members]

@@ -4,7 +4,6 @@ from __future__ import annotations
 
 import json
 from collections.abc import Iterator, Sequence
-from contextlib import suppress
 from dataclasses import replace
 from pathlib import Path
 
@@ -12,16 +11,13 @@ import numpy as np
 
 from coe.data.dataset import DataSet, positions_of
 from coe.data.labels import folded, listed, spelled
-from coe.errors import CoeError, InvalidInput, Problem, did_you_mean, model_location
+from coe.errors import InvalidInput, Problem, did_you_mean, model_location
 from coe.members.hub.classes import config_labels
 from coe.members.hub.source import CONFIG, Source
-from coe.project.classifiers.stages.reference_answers import PREDICTIONS_FILE
 from coe.project.file import Promise
 from coe.project.folder import ProjectFolder, location
-from coe.storage import files
 from coe.types import BEST, BoolArray, Member, Pool
 from coe.types.label_sets import (
-    OTHER_SET,
     checksum_classes,
     label_sets,
     max_set_size,
@@ -57,7 +53,8 @@ def with_labels(project: ProjectFolder, pool: Pool, rows: DataSet) -> Pool:
         )
         members.append(member.model_copy(update={"label_outputs": settings, "threshold": None}))
 
-    classes = _classes(project, labels, _true_sets(project, rows, labels, all_labels))
+    true_sets = _true_sets(project, rows, labels, all_labels)
+    classes = checksum_classes(labels) if needs_checksums(len(labels)) else set_classes(labels, true_sets)
     return pool.model_copy(update={"labels": labels, "classes": classes, "members": tuple(members)})
 
 
@@ -91,25 +88,6 @@ def with_exact_sets(project: ProjectFolder, pool: Pool, file_rows: DataSet, tabl
     return replace(
         table, answers=answers, probs=probs, labels=sets.true_classes(truth, answers, probs), true_sets=truth
     )
-
-
-def _classes(project: ProjectFolder, labels: Sequence[str], true_sets: Sequence[str]) -> tuple[str, ...]:
-    listed_classes = set_classes(labels, true_sets)
-    if not needs_checksums(len(labels)):
-        return listed_classes
-
-    # No release accepted this many labels with `best`, so no client relies on those indices.
-    if project.file.compact_sets or project.file.reference == BEST:
-        return checksum_classes(labels)
-
-    # Other classes would need a new certificate, and an upgrade must not spend error budget.
-    return listed_classes if _stored_classes(project) == listed_classes else checksum_classes(labels, true_sets)
-
-
-def _stored_classes(project: ProjectFolder) -> tuple[str, ...]:
-    with suppress(CoeError):
-        return files.read_predictions(project.cache.path(PREDICTIONS_FILE)).classes
-    return ()
 
 
 def _labels_by_file_class(project: ProjectFolder, pool: Pool, rows: DataSet) -> BoolArray:
@@ -204,19 +182,6 @@ def label_notes(project: ProjectFolder, pool: Pool, file_rows: DataSet) -> Itera
         remedy = "To confirm or change it, set `data.classes`."
         yield Note(
             "assumed_label_order", f"The outputs of {models} are taken as {listed(labels)}, in this order. {remedy}"
-        )
-
-    if needs_checksums(len(pool.labels)) and pool.classes[-1] == OTHER_SET:
-        yield Note(
-            "label_sets_escalate",
-            "Every answer with two or more labels escalates, as in the release that certified this project. To certify "
-            f"it again without that rule, delete .coe/{PREDICTIONS_FILE}.",
-        )
-    elif needs_checksums(len(pool.labels)) and (ratio := len(pool.classes) // len(checksum_classes(pool.labels))) > 1:
-        yield Note(
-            "label_sets_not_compact",
-            f"Each set of labels in the data has a class index, so predictions take {ratio} times the memory. Unless "
-            "clients read that index, add `compact_sets: true`.",
         )
 
     outputs = _reference_outputs(project, pool)

@@ -4,7 +4,6 @@ from __future__ import annotations
 
 from collections.abc import Sequence
 from contextlib import suppress
-from copy import copy
 from dataclasses import dataclass, replace
 from functools import partial
 
@@ -31,8 +30,6 @@ from coe.project.classifiers.stages.stored_results import (
     unless_known_infeasible,
 )
 from coe.project.classifiers.stages.timings import Timings
-from coe.project.defaults_change import KEY as DEFAULTS
-from coe.project.defaults_change import defaults_change
 from coe.project.folder import ProjectFolder, location, showing
 from coe.project.kind import Load, WhatIf
 from coe.project.offers import account_of, is_cluster
@@ -105,16 +102,11 @@ class Plans:
     def unmonitored_plan(self) -> Plan:
         """Return `plan` without an audit tier or shadow mode, which only a service needs."""
         request = self.request(self.cascades.certified())
-        request = replace(request, has_audits=False, has_free_audits=False, is_shadow=False)
+        request = replace(request, has_audits=False, is_shadow=False)
         return self._cached_plan(UNMONITORED_PLAN_FILE, request)
 
     def request(self, cascades: Sequence[Cascade], load: Load = None, what_if: WhatIf = None) -> PlanRequest:
         """Return the project's request for a plan of these cascades, after applying the overrides."""
-        if what_if and DEFAULTS in what_if:
-            others = {key: value for key, value in what_if.items() if key != DEFAULTS}
-            request = self._with_defaults(what_if[DEFAULTS]).request(cascades, load, others)
-            return replace(request, is_hypothetical=True)
-
         project = self.project
         prices = self.pricing.deployments.at_speeds(self.prices, self.timings.profiles)
         moved, changes = split_placement(what_if or {}, [member.name for member in self.students.pool.members])
@@ -150,7 +142,6 @@ class Plans:
             load=None if curve.kind == "constant" else curve,
             scaling=scaling,
             has_audits=project.file.asks_for_audits,
-            has_free_audits=project.file.allows_free_audits,
             is_shadow=project.file.monitoring == "shadow",
             certify_without=self.cascades.certify_without,
             # A running cluster has only the nodes that it has, and an unlisted type has no site.
@@ -164,18 +155,11 @@ class Plans:
         )
 
         is_automatic = project.file.promise is not None and project.file.promise.target_utilization == "auto"
-        return self.with_automatic_target(request) if is_automatic and UTILIZATION_KEYS.isdisjoint(changes) else request
+        if is_automatic and UTILIZATION_KEYS.isdisjoint(changes):
+            return self._with_automatic_target(request)
+        return request
 
-    def _with_defaults(self, number: object) -> Plans:
-        """Return the plans under another table of defaults, with the current predictions, timings and guarantee."""
-        project = copy(self.project)
-        project.file = defaults_change(self.project, number).settings
-
-        as_certified = copy(project)
-        as_certified.file = project.file.model_copy(update={"promise": self.project.file.promise})
-        return replace(self, project=project, requirements=self.requirements.for_project(as_certified))
-
-    def with_automatic_target(self, request: PlanRequest) -> PlanRequest:
+    def _with_automatic_target(self, request: PlanRequest) -> PlanRequest:
         """Return a request whose models, including the baseline's, have the target of `target_utilization: auto`."""
         observations = self._observations()
         if obstacle(request, observations):
@@ -216,7 +200,7 @@ class Plans:
         Raises:
             Infeasible: No plan meets all requirements.
         """
-        if is_brief and self.project.file.lazy_advice:  # otherwise, a program may read the details from `.coe`
+        if is_brief:
             request = replace(request, has_details=False)
 
         plan = self._cached_plan(PLAN_FILE, request)
@@ -288,16 +272,12 @@ class Plans:
             key["quotas"] = digest(*request.account.quotas)
         if request.max_rent_usd_per_hour is not None:
             key["max_cost"] = digest(request.max_rent_usd_per_hour)
-        if self.project.file.extra_routers:
+        if request.extra_routers == "if cheaper":
             key["extra_routers"] = "allowed"
-        if request.has_free_audits:
-            key["free_audits"] = "allowed"
         if request.load is not None:
             key["load"] = digest(request.load, request.load.bin_s, request.load.rate_per_s.tobytes().hex())
         if request.scaling is not None:
             key["scaling"] = digest(request.scaling.fingerprint(), can_choose_floor(request.scaling))
-        if (scaling := self.project.file.service.scaling) is not None and scaling.max_cost is not None:
-            key["standbys"] = "required"  # A plan that an earlier release has stored has none.
 
         omitted = "reasons" if not request.has_reasons else "" if request.has_details else "details"
         if omitted and not self.project.cache.is_fresh(name, key):  # a complete plan does as well

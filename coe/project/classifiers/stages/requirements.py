@@ -39,10 +39,6 @@ class Requirements:
         self._predictions = predictions
         self._last_limits: tuple[PredictionTable, dict[str, float]] | None = None
 
-    def for_project(self, project: ProjectFolder) -> Requirements:
-        """Return the requirements of other settings, on the same predictions."""
-        return Requirements(project, self._inputs, self._students, self._predictions)
-
     @cached_property
     def load(self) -> LoadCurve:
         """The load over time."""

@@ -106,7 +106,7 @@ class StudentChoice:
         if file.cascade or (len(file.models) > 1 and not self.basic):
             return False
         if recipe.is_large:
-            return file.strong_students and self._can_pay(recipe)
+            return self._can_pay(recipe)
         return self._is_fast_enough(recipe, self._reference_row_s)
 
     def _is_superseded(self, recipe: Recipe, others: Sequence[Recipe]) -> bool:
@@ -114,7 +114,7 @@ class StudentChoice:
         has_only_answers = self.teacher.logged == "answers" or self.teacher.traits.is_chat
         has_kernel = any(other.name == KernelHead.name for other in others)
         is_weaker = recipe.name == SentenceEncoder.name and has_only_answers and has_kernel
-        return is_weaker and self.project.file.strong_students and not self._is_required(recipe)
+        return is_weaker and not self._is_required(recipe)
 
     def _can_pay(self, recipe: PretrainedRecipe) -> bool:
         """Return whether a large encoder costs a small part of a call to the reference model.

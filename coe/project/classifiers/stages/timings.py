@@ -100,10 +100,7 @@ class CpuTimer:
             if all(_is_on_cpus(place, hardware) for place in self.project.file.placement.get(name, ())):
                 times[name] = with_fitness(times[name], self.fitness(self.pool.member(name), versions[name]))
 
-        # The other models may have been timed by an earlier release, and new costs would start a new search.
-        opted_in = (m for m in self.pool.members if m.preprocessing == "fast" or m.tokenization == "pipelined")
-        fast = [times[member.name] for member in opted_in if member.name in times]
-        return times | {model_times.member: model_times for model_times in with_common_step_times(fast)}
+        return {model_times.member: model_times for model_times in with_common_step_times(list(times.values()))}
 
     def fitness(self, member: Member, version: str) -> GpuFitness:
         """Return whether a model would run on a GPU."""
