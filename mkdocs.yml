@@ -97,7 +97,6 @@ nav:
           - ledger.md
           - cost-allocation.md
           - projects.md
-          - defaults.md
           - compatibility.md
   - Other uses:
       - Tables:

@@ -123,7 +123,7 @@ NOTE_CODES: dict[NoteCode, str] = {
     "cheaper_instance_types": "Instance types outside `machines` would cost less.",
     "autoscaling": "Autoscaling may lower the cost.",
     "automatic_target": "The measurements allow less headroom.",
-    "newer_defaults": "A later [table of defaults](defaults.md) would change this project.",
+    "newer_defaults": "A later table of defaults would change this project.",
     "float16": "float16 would cost less.",
     "fast_preprocessing": "`preprocessing: fast` is quicker, but its saving is zero or unknown.",
     "more_rows": "More rows would certify a larger saving.",
