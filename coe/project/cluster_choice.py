@@ -1,8 +1,6 @@
 """The cluster that a command without `--address` means, in a folder that has deployed to several.
 
-- With `strict_target` or `--name`, `RAY_ADDRESS` decides. Without that variable, an unclear change is refused.
-- Otherwise the last `coe up` decides, as scripts for 0.10.0 expect. `RAY_ADDRESS` counts if it has changed since.
-
+`RAY_ADDRESS` decides. Without it, a command means the latest deployment, and an unclear change is refused.
 On that cluster, `coe.project.identity` then finds the service.
 """
 
@@ -17,9 +15,8 @@ from coe.deploy import local_cluster
 from coe.deploy.reachability import is_reachable
 from coe.errors import Command, InvalidInput, Problem, command_application
 from coe.project.cache import ProjectCache
-from coe.project.file import ProjectFile
-from coe.project.layout import LEDGER, STATE
-from coe.project.services import Service, ServiceIndex, add_to_index, read_index
+from coe.project.layout import STATE
+from coe.project.services import Service, add_to_index, read_index
 
 log = logging.getLogger("coe")
 
@@ -28,7 +25,6 @@ class Checkout(Protocol):
     """The parts of a `ProjectFolder` that decide. It makes its first choice while it opens."""
 
     name: str
-    file: ProjectFile
     cache: ProjectCache
 
 
@@ -40,46 +36,15 @@ def recall_service(project: Checkout, address: str | None = None) -> None:
         return
 
     if address is not None or command_application.get() or local_cluster.current(project.cache.folder) is None:
-        is_chosen = address or command_application.get()
         address = local_cluster.default_address() if address in (None, "auto") else address
         project.cache.service = index.recall(project.name, address)
-
-        if not is_chosen:
-            _follow_last_up(project, index)
-
-
-def recall_stopped_service(project: Checkout) -> None:
-    """Turn a report that has no ledger to the service whose ledger `coe down` has fetched.
-
-    The latest deployment may be a `serve run` on a cluster that this machine cannot find without an address.
-    """
-    service = project.cache.service
-    if service is None or not service.id or _has_ledger(project, service):
-        return
-    if project.file.has_strict_target or command_application.get() or decisive_ray_address(project, service):
-        return
-
-    plain = _plain_services(read_index(project.cache.folder))
-    stopped = [entry for entry in plain if _has_ledger(project, entry) and not _has_up_state(project, entry)]
-    project.cache.service = max(stopped, key=lambda entry: entry.up_s, default=service)
-
-
-def decisive_ray_address(project: Checkout, service: Service | None) -> str:
-    """Return `RAY_ADDRESS` if it outranks a service's last `coe up`, and otherwise an empty string.
-
-    A script for 0.10.0 may keep it set to production while it starts and stops a trial with `coe up --address`.
-    """
-    address = os.environ.get("RAY_ADDRESS", "")
-    is_overridden = service is not None and service.up_ray_address == address
-    return "" if is_overridden and not (project.file.has_strict_target or command_application.get()) else address
 
 
 def check_cluster_choice(project: Checkout, address: str | None, *command: str) -> None:
     """Warn or refuse if a change could mean services on several clusters.
 
     Raises:
-        InvalidInput: It has `--name`. Or, with `strict_target`, it would pass over the latest deployment or a service
-            of `coe up`.
+        InvalidInput: It has `--name`, or it would pass over the latest deployment or a service of `coe up`.
     """
     if address or os.environ.get("RAY_ADDRESS") or project.cache.service is None:
         return
@@ -96,7 +61,7 @@ def check_cluster_choice(project: Checkout, address: str | None, *command: str) 
     is_clear = is_latest and (chosen in up_clusters or not up_clusters)
 
     commands = "\n".join(f"  {Command(command[0], *command[1:], '--address', cluster)}" for cluster in clusters)
-    if name is not None or (project.file.has_strict_target and not is_clear):
+    if name is not None or not is_clear:
         rule = "is required, because this project has services on several clusters"
         raise InvalidInput(Problem("--address", rule, remedy=f"nothing was changed. Run one of:\n{commands}"))
 
@@ -110,29 +75,6 @@ def mark_as_last_up(project: Checkout) -> None:
         fields = {"up_s": time.time(), "up_ray_address": os.environ.get("RAY_ADDRESS", "")}
         project.cache.service = service.model_copy(update=fields)
         add_to_index(project.cache.folder, project.cache.service)
-
-
-def _follow_last_up(project: Checkout, index: ServiceIndex) -> None:
-    """Prefer the service of the last plain `coe up`, whatever has been deployed since.
-
-    Once it is stopped, it only hides those of earlier ones, so that a second `coe down` stops nothing.
-    """
-    plain = _plain_services(index)
-    last = max(plain, key=lambda entry: entry.up_s, default=None)
-    if project.file.has_strict_target or decisive_ray_address(project, last):
-        return
-
-    started = [entry for entry in plain if _has_up_state(project, entry)]
-    if last in started or project.cache.service in started:
-        project.cache.service = last
-
-
-def _plain_services(index: ServiceIndex) -> list[Service]:
-    return [entry for entry in index.services if entry.has_default_name and not entry.is_additional]
-
-
-def _has_ledger(project: Checkout, service: Service) -> bool:
-    return any(project.cache.for_service(service).path(LEDGER).glob("[!.]*"))
 
 
 def _has_up_state(project: Checkout, service: Service) -> bool:

@@ -56,7 +56,6 @@ class Intent:
             original, and a new name continues the project's only service if that has been stopped.
         is_temporary: Whether the cluster ends with this process.
         read_pool: See `Recognizer`.
-        is_strict: Whether a change is rejected if it could mean several services. Otherwise it gets a warning.
     """
 
     action: Literal["read", "change", "deploy"] = "read"
@@ -67,7 +66,6 @@ class Intent:
     is_builder: bool = False
     is_temporary: bool = False
     read_pool: Callable[[], Pool] | None = None
-    is_strict: bool = False
 
 
 @dataclass(frozen=True)
@@ -104,13 +102,12 @@ def resolve_service(project: ProjectFolder, intent: Intent) -> Identity:
     """Return the service that a command means on the connected cluster, and point `project.cache` at its files.
 
     Raises:
-        InvalidInput: With `strict_target`, the command would change one of several services. Or `--name` names none.
+        InvalidInput: The command would change one of several services. Or `--name` names none.
     """
-    intent = replace(intent, is_strict=project.file.has_strict_target)
     cluster = head_node.address()
     applications = {name: app.for_project(project.name) for name, app in served_plans.served_applications().items()}
     route_prefix = intent.route_prefix or stated_route(project)
-    recognizer = Recognizer(project, intent.read_pool, route_prefix, is_deploying=intent.action == "deploy")
+    recognizer = Recognizer(project, intent.read_pool, route_prefix)
     matches = _match_applications(project, recognizer, applications, cluster)
     ours = {name: applications[name] for name in _accept(project, applications, matches, intent)}
 
@@ -233,7 +230,7 @@ def _accept(
     if same:
         return same
 
-    route = stated_route(project) if intent.is_strict else None  # scripts for 0.10.0 may move a service from a copy
+    route = stated_route(project)
     candidates = [] if intent.is_builder else matching(Match.COPY)
     copies = [name for name in candidates if route in (None, applications[name].route_prefix)]
     return copies or (matching(Match.FOLDER_NAME) if intent.action == "read" else [])
@@ -284,16 +281,10 @@ def _choose_application(
 
 
 def _undecided(candidates: Mapping[str, Served], first: str, intent: Intent) -> str:
-    """Warn that a command gets the first candidate, or reject it if it is a strict change."""
+    """Warn that a reading command gets the first candidate, and reject any other."""
     lines = [f"  {intent.command_for(name)}    # at {app.route_prefix}" for name, app in candidates.items()]
     if intent.action == "read":
         log.warning("this uses the application %s. To choose one, add:\n%s", first, "\n".join(lines))
-        return first
-
-    if not intent.is_strict:
-        tip = "To change nothing in such a case, write `strict_target: true` under `service` in coe.yaml."
-        choices = "\n".join([*lines, tip])
-        log.warning("this changes the application %s, but it could mean another. To choose one:\n%s", first, choices)
         return first
 
     rule = f"is required, because this project has several services on the cluster {head_node.address()}"
@@ -429,8 +420,7 @@ def _enter_earlier_service(project: ProjectFolder, identity: Identity, intent: I
 def _write_local_entry(project: ProjectFolder, service: Service) -> None:
     with suppress(OSError, CoeError):  # a read-only folder
         project.cache.make_folder()
-        if project.file.has_strict_target:  # scripts for 0.10.0 may stop the earlier service once it is reachable
-            _forget_replaced_head(project, service)
+        _forget_replaced_head(project, service)
         add_to_index(project.cache.folder, service)
 
 

@@ -20,7 +20,6 @@ from coe.errors import CoeError, Command, InvalidInput, Problem, Unavailable, co
 from coe.ledger import LedgerReader, plans_in
 from coe.ledger.part import PLAN
 from coe.ledger.unwritten import UNWRITTEN
-from coe.project.cluster_choice import decisive_ray_address
 from coe.project.deployed_files import outdated_notice
 from coe.project.folder import service_name
 from coe.project.layout import LEDGER as LEDGER
@@ -65,7 +64,7 @@ def remote_ledger(project: ProjectFolder) -> str:
 
 def follow_environment(project: ProjectFolder) -> None:
     """Turn to the cluster of `RAY_ADDRESS` if it serves the project, although `coe up` has deployed to another one."""
-    address = decisive_ray_address(project, project.cache.service)
+    address = os.environ.get("RAY_ADDRESS")
     state = running(project)
     if (
         state is None

@@ -47,19 +47,10 @@ class Recognizer:
         project: The project.
         read_pool: Returns its models and classes. That may run them, so it is called only if nothing else decides.
         route_prefix: The route that a flag or `coe.yaml` asks for, if any.
-        is_deploying: Whether the command may start a new service.
     """
 
-    def __init__(
-        self,
-        project: ProjectFolder,
-        read_pool: Callable[[], Pool] | None,
-        route_prefix: str | None,
-        *,
-        is_deploying: bool,
-    ) -> None:
+    def __init__(self, project: ProjectFolder, read_pool: Callable[[], Pool] | None, route_prefix: str | None) -> None:
         self._project = project
-        self._is_deploying = is_deploying
         self._read_pool = read_pool
         self._route_prefix = route_prefix
         self._state = running(project)
@@ -122,16 +113,12 @@ class Recognizer:
         if self._pool is None:
             return has_model_name and has_route
 
-        is_strict = self._project.file.has_strict_target
-
         # Public models are often named after their checkpoints, so their names change with them.
         are_public = not (_own_models(pool["members"]) and self._digests(self._pool.members))
         if are_public:
             shared = set(pool["classes"]) & set(self._pool.classes)  # a new version may add, drop or rename a class
-            return not is_strict or 2 * len(shared) > len(pool["classes"])
+            return 2 * len(shared) > len(pool["classes"])
 
-        if self._is_deploying and not is_strict:  # scripts for 0.10.0 may rely on a second application
-            return False
         return has_model_name and has_route and _interface(pool) == _interface(self._pool.model_dump())
 
     def _shares_model(self, pool: Mapping[str, Any], earlier: Iterable[str] = ()) -> bool:

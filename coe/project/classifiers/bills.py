@@ -13,10 +13,9 @@ from coe.project.classifiers.serve.deployed_project import DeployedProject
 from coe.project.classifiers.serve.local_plan import is_local
 from coe.project.classifiers.serve.plan_files import find_plan_file
 from coe.project.classifiers.stages.stored_baseline import baseline_solver
-from coe.project.cluster_choice import recall_stopped_service
 from coe.project.history import pin_notice
 from coe.project.ledgers import fetch_from_store
-from coe.project.on_cluster import LEDGER, SERVED, Found, collect, other_services_notice
+from coe.project.on_cluster import LEDGER, SERVED, collect, other_services_notice
 from coe.report import formatting
 from coe.report.findings.notes import cluster_notes
 from coe.report.money import dollars
@@ -60,7 +59,7 @@ def report(project: ClassifierProject, *, benched: bool = False) -> Report:
         project: The deployed project.
         benched: Report only on the last run of `coe bench`.
     """
-    service = _collect(project, every_line=benched)
+    service = collect(project, every_line=benched)
     served_path = project.cache.path(SERVED)
     if not served_path.exists():
         # The project may have been deployed from elsewhere, to clusters that write their ledgers to a store.
@@ -122,7 +121,7 @@ def served_plans(project: ClassifierProject) -> list[ServedPlan]:
     Raises:
         InvalidInput: A ledger's plan is missing.
     """
-    _collect(project)
+    collect(project)
     return _plans_with_records(project)
 
 
@@ -135,7 +134,7 @@ def served_plans_in(project: ClassifierProject, period: Period) -> tuple[list[Se
     Raises:
         InvalidInput: A ledger's plan is missing.
     """
-    _collect(project)
+    collect(project)
     folder = project.cache.path(LEDGER)
     fetch_from_store(project, folder)
 
@@ -146,13 +145,6 @@ def served_plans_in(project: ClassifierProject, period: Period) -> tuple[list[Se
         ledger.limit_sums_to((period[0] - lookback_s, period[1]))
         served.append(ServedPlan(plan, ledger))
     return served, [*unwritten_notes(folder), *filter(None, [other_services_notice(project)])]
-
-
-def _collect(project: ClassifierProject, *, every_line: bool = False) -> Found:
-    found = collect(project, every_line=every_line)
-    if not found.url and project.file.service.ledger.parquet is None:
-        recall_stopped_service(project)
-    return found
 
 
 def is_estimate(plan: Plan) -> bool:

@@ -126,11 +126,10 @@ class SharedRecord:
         cache = self._project.cache
         history = read_history(cache, is_local=False)
         results, student_files = collect_results(self._project)
-        shared = history.model_copy(update={"obeys_pin": False})  # each clone decides this for itself
-        record = ServiceRecord(history=shared, rounds=read_rounds(cache), results=results)
+        record = ServiceRecord(history=history, rounds=read_rounds(cache), results=results)
         content = record.model_dump_json().encode()
 
-        if history.is_pinned_here:
+        if history.pinned is not None:
             write_fields(cache.path(LAST_PIN), {"pinned_s": history.pinned_s})
 
         self._share_files(student_files.items())
@@ -205,10 +204,7 @@ class SharedRecord:
         if not is_ours and is_indexed:
             self._in_store = None  # another service's, which must not be overwritten
 
-        obeys_pin = history.is_pinned_here or self._project.file.service.shared_pin
         merged = history.merged(copy.history)
-        merged = merged.model_copy(update={"obeys_pin": obeys_pin or merged.pinned is None})
-
         if is_ours and merged != history:
             if not history.releases and self._has_held_pin(merged):
                 self._notify("warning: .coe/releases was deleted, which ends the service's pin for every clone")

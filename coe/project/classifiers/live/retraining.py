@@ -165,12 +165,6 @@ class _Trial:
         with drafting(project, data, released_until_s=self.queries.rows[-1].at_s) as candidate, ExitStack() as undo:
             undo.callback(Export(folder).delete, project.folder, project.data_files)
             self._write_round(folder, candidate.results)
-            if self._lacks_challenger(candidate.results):
-                return _kept(
-                    "No student could be trained, so no queries or error budget were spent.",
-                    "fix that, and repeat the round",
-                )
-
             plan = self._test(candidate.results)
 
             reason = None if plan is None else self._reason_to_replace(candidate.results, plan)
@@ -183,14 +177,6 @@ class _Trial:
         output = Classifiers(ProjectFolder(project.folder, project.progress, project.go_on)).check()
         text = f"Replacing the running cascade. {self._describe(plan, reason)}\n\n{output.prose}"
         return replace(output, prose=text, notes=replacement_notes(project, self._held_out_queries, ignored))
-
-    def _lacks_challenger(self, candidate: ClassifierProject) -> bool:
-        """Return whether the machine's failure has left only the reference model to compete with the running plan."""
-        if self.running is None or candidate.file.cascade:
-            return False
-
-        students = candidate.stages.students
-        return students.has_transient_failure and len(students.pool.members) == 1
 
     def _test(self, candidate: ClassifierProject) -> Plan | None:
         """Return the new plan, or None if there is none and the running one may stay."""
