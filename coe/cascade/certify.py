@@ -20,8 +20,6 @@ from dataclasses import dataclass
 from coe.cascade.candidates import MAX_CANDIDATES, evenly_spaced
 from coe.cascade.certificates import issue_certificate
 from coe.cascade.counts import PairedCounts, reference_answers, with_labels_of_claim
-from coe.cascade.counts import loss_upper_bound as loss_upper_bound  # a documented import path of earlier releases
-from coe.cascade.counts import p_value as p_value  # likewise
 from coe.cascade.evaluate import collapsed_class, route, routing_stats
 from coe.cascade.guarantee import Guarantee, Outcome, attempt_fingerprint
 from coe.cascade.leakage import check_no_leakage
@@ -211,7 +209,7 @@ def fallback_procedure(
 def held_out_sample(front: Front, predictions: PredictionTable) -> PredictionTable:
     """Return the certification split, after checking that no cascade of the front was selected on its items."""
     if front.chosen_on is None:
-        rule = "does not record which items its search used, because release 0.1.0 wrote it"
+        rule = "does not record which items its search used"
         remedy = "search again: coe.search(predictions, front.unit_cost, front.reference)"
         raise InvalidInput(Problem("front", rule, remedy=remedy))
 

@@ -348,7 +348,7 @@ def plan(
     what_if: Annotated[
         list[str] | None,
         typer.Option(
-            "--what-if", metavar="KEY=VALUE ...", help="Compare with a different load, SLO, price or `defaults`."
+            "--what-if", metavar="KEY=VALUE ...", help="Compare with a different load, SLO or price."
         ),
     ] = None,
     against: Annotated[
@@ -408,7 +408,6 @@ def plan(
       coe plan
       coe plan --details
       coe plan --what-if load=400/s aws/g4dn.xlarge=0.10
-      coe plan --what-if defaults=2
       coe plan --against main-plan.yaml --at-most 10%
       coe plan --yaml
       coe plan --write cluster

@@ -1,7 +1,7 @@
 """Columns of the type `ClassLabel` in files that Hugging Face's `datasets` wrote.
 
 Their cells are class indices, -1 where a row has no label. The classes get the names in the file's metadata. In a single Parquet
-file without images they stay indices: names would change the answers that clients of existing projects get.
+file without images they stay indices.
 """
 
 from __future__ import annotations

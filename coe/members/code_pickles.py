@@ -43,7 +43,7 @@ from coe.members.function_source import function_source, load_source
 from coe.members.saved_classes import with_saved_attributes
 
 VERSION = 1
-"""The pickles of release 0.8.0 have no header, and are read as version 1."""
+"""The version in a pickle's header."""
 PYTHON = sysconfig.get_python_version()
 _INSTALL_FOLDERS = (sysconfig.get_path("stdlib"), *site.getsitepackages(), site.getusersitepackages())
 _LIBRARIES = (
@@ -358,7 +358,7 @@ def fill_module(module: ModuleType, attributes: Mapping[str, Any]) -> None:
 
 
 def load_code(python: str, content: bytes, name: str = "") -> CodeType:
-    """Load bytecode, which could crash another version of Python. Release 0.8.0 did not save the function's name."""
+    """Load bytecode, which could crash another version of Python. The function's name is only for the error."""
     if python != PYTHON:
         found = f"the function {name}, which had no source file when it was saved" if name else ""
         remedy = f"use Python {python}, or save the project again with Python {PYTHON}"

@@ -292,7 +292,6 @@ def _check_size(items: int, members: int, classes: int, *, are_sets: bool) -> No
         remedy = "check that `label` names the label column; otherwise use fewer rows, or merge rare classes"
         if are_sets:
             remedy = "each distinct set of labels is a class, so use fewer rows, or name fewer labels in `multi_label`"
-            remedy += "; with 32 or more labels, add `compact_sets: true`"
         raise InvalidInput(Problem("data", rule, f"{gib:,.1f} GiB for {members} models", remedy))
 
 

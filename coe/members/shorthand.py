@@ -90,6 +90,10 @@ _COMMON_KEYS = ("description", "threshold", "score", "columns")
 """Keys that every type of model accepts."""
 _UNTYPED_KEYS = ("model", "file", "path", "url", "uri", "weights")
 """Keys that users write in place of a model's type."""
+_PROMPTED_KINDS = ("transformers", "peft", "lora")
+"""Kinds whose `prompt` makes them a language model."""
+_REPLY_KEYS = frozenset({"extract", "pattern", "normalise", "letters", "classes"})
+"""Keys that decide how a hosted model's replies are read. The runner derives `extract: label` from `classes` itself."""
 _FUNCTION_PATH = re.compile(r"[A-Za-z_][\w.]*:[A-Za-z_][\w.]*")
 _VARIABLE = re.compile(r"[A-Z_][A-Z0-9_]*")
 
@@ -278,7 +282,11 @@ def _fields(where: str, form: Mapping[str, Any], folder: Path, *, is_short: bool
     fields: dict[str, Any] = {key: rest.pop(key) for key in _COMMON_KEYS if key in rest}
     options = dict(rest.pop("options", None) or {})
     if kind.lower() in ADDRESSES:
+        if _REPLY_KEYS.isdisjoint(rest | options):
+            rest["extract"] = "label"
         return {**fields, "runner": "openai", "options": _language_model(where, kind.lower(), value, rest) | options}
+    if runner_called(kind.lower()) in _PROMPTED_KINDS and "prompt" in rest | options:
+        rest.setdefault("decoding", "greedy")
     runner = runner_called(kind, value)
     if kind.lower() in HUB_KINDS or (runner == "onnx" and is_export(folder / Path(value).expanduser())):
         runner = "transformers"
@@ -390,9 +398,9 @@ class OpenAIOptions(FrozenModel):
     drop: tuple[str, ...] = ()
     """Fields that are left out."""
     extra: dict[str, Any] = Field(default_factory=dict)
-    """`set` under its older name."""
+    """Like `set`, except that `temperature` and `max_tokens` are adapted if the model refuses them."""
     extract: str = "choice"
-    """How a reply is read. The default is ``label`` for a model with `classes`, `serve` or a log."""
+    """How a reply is read. The default is ``label`` in a short form, and with `classes`, `serve` or a log."""
     pattern: str | None = None
     normalise: str = "none"
     letters: bool = False

@@ -22,7 +22,7 @@ SHIPPED = (".py", ".yaml", ".json", ".txt", ".html", ".css", ".js")
 
 @cache
 def release_id() -> str:
-    """The version and the digest of the code, such as ``0.4.0+3f9c2a71d0be``. The files are read once in a process."""
+    """The version and the digest of the code, such as ``1.2.3+3f9c2a71d0be``. The files are read once in a process."""
     return f"{__version__}+{code_digest(Path(__file__).parent.parent)}"
 
 

@@ -25,7 +25,7 @@ from coe.types import IntArray, Member, Probabilities
 
 FOLDER = "coe-self-check"
 VERSION = 1
-"""The version of a sample's file. The files of release 0.6.0 have none, and are read as version 1."""
+"""The version of a sample's file. A file without one is read as version 1."""
 
 FLOAT32_TOLERANCE = 0.01
 LOW_PRECISION_TOLERANCE = 0.05

@@ -3,7 +3,7 @@
 Processors interpret their settings in many ways, so the settings only suggest candidates. A candidate is used only if
 it reproduces the processor's output on noise, where a shift by one pixel or another filter changes every value.
 
-Scaled decoding still changes a few answers, so it is opt-in and part of each model's fingerprint.
+Scaled decoding still changes a few answers, so it can be turned off, and is part of each model's fingerprint.
 """
 
 from __future__ import annotations

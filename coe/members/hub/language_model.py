@@ -222,12 +222,6 @@ class LanguageModel(Texts):
     def notes(self) -> Iterator[str]:
         """Yield a sentence for each avoidable cost of the loaded model's prompt."""
         name = self.source.member.name
-        if not self.tree.is_greedy and self.tree.first_tokens > MANY_TOKENS:
-            yield (
-                f"{name} reads {self.tree.first_tokens} tokens of class names after every text. With "
-                "`decoding: greedy` in its entry, it reads only those that decide its answer."
-            )
-
         n_constant = len(self._rows([""])[0]["input_ids"]) - self._n_shared
         if n_constant > MANY_TOKENS and self.shares_prefix:
             yield (

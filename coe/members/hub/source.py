@@ -70,7 +70,7 @@ class HubOptions(FrozenModel):
     """True takes the highest score of a model that was trained for several labels at once."""
     engine: Literal["fastest", "torch", "onnxruntime", "tensorrt", "openvino", "compile"] = "fastest"
     half: bool = False
-    """The older way to write `precision: float16`."""
+    """The same as `precision: float16`."""
     base: str = ""
     """The base model of an adapter, in place of the one that it names."""
     base_revision: str = ""
@@ -89,7 +89,11 @@ class HubOptions(FrozenModel):
     reply_start: str = ""
     """Language models: a text that the reply is made to start with, before the class's word."""
     decoding: Literal["greedy", "likelihood"] | None = None
-    """Language models: `greedy` reads only the tokens that tell classes apart; `likelihood` only ranks the words."""
+    """Language models: `greedy` reads only the tokens that tell classes apart; `likelihood` only ranks the words.
+
+    The short form in `coe.yaml` defaults to `greedy`. A `Member` without a value is greedy if its log has no scores.
+    Otherwise it scores whole words, in the forms that the model writes.
+    """
     normalize: bool = False
     """Embeddings: True where the head was trained with ``normalize_embeddings=True``."""
     student_head: bool = False

@@ -131,7 +131,6 @@ class OpenAIRunner(Runner):
         if o.pattern is not None and o.extract != "choice":
             raise InvalidInput(Problem(f"{self._where}: options", "give extract or pattern, not both"))
 
-        # Other entries keep `choice`, with which their stored answers were read.
         has_own_rule = not o.model_fields_set.isdisjoint({"extract", "pattern", "normalise", "letters"})
         if o.extract == "label" or (not has_own_rule and (o.classes or member.logged or member.traits.is_server)):
             return LabelReader(pool.classes, self._words)

@@ -166,7 +166,7 @@ class TransformersRunner(Runner):
         return BatchReply(probs, answers=answers, truncated=truncated)
 
     def preprocessing(self) -> tuple[Step, ...]:
-        """Return the steps for image files, and for texts with `tokenization: pipelined`. Arrays have none."""
+        """Return the steps for image files, and for texts if their tokenization is pipelined. Arrays have none."""
         if self._pool.is_picture:
             return self._inspected().steps
         if self._source.member.tokenization == "inline" or not isinstance(task := self._inspected(), Texts):
