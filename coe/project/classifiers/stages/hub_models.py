@@ -25,8 +25,9 @@ from coe.members.devices.assignment import using_all_cores
 from coe.members.hub.source import Source
 from coe.project.cache import ProjectCache, digest
 from coe.project.folder import ProjectFolder
+from coe.project.promise import Promise
 from coe.storage import files
-from coe.types import Member, Pool, Workload
+from coe.types import Member, Pool
 from coe.types.base import significant
 
 CLASSES_FILE = "classes.json"
@@ -103,7 +104,7 @@ def run_preflight(project: ProjectFolder, pool: Pool, data: DataSet, *, is_resum
 def compare_or_warn(project: ProjectFolder, pool: Pool, data: DataSet) -> None:
     """Compare a teacher, or the models of a project without labels, with their pipelines.
 
-    A difference is only a warning, because earlier releases accepted such projects.
+    A difference is only a warning, since the guarantee then refers to the outputs that coe computes.
     """
     for member in pool.members:
         is_users = member.traits.loads_hub_model and member.name in project.file.models
@@ -158,13 +159,13 @@ def _record_key(project: ProjectFolder, kind: str, member: Member) -> tuple[str,
     return f"{kind}/{digest(member.name)[:16]}.txt", {"model": fingerprint(member, project.folder)}
 
 
-def early_results(preflight: FirstLook, total_rows: int, workload: Workload | None) -> Iterator[str]:
+def early_results(preflight: FirstLook, total_rows: int, promise: Promise | None) -> Iterator[str]:
     """Yield sentences on each model's speed and accuracy on the sample, and on what to expect of the full run.
 
     Args:
         preflight: The results on the sample.
         total_rows: The number of rows of the full run.
-        workload: The guarantee for which savings are predicted. With None, they are not.
+        promise: The guarantee for which savings are predicted. With None, they are not.
     """
     sample = preflight.table
     accuracies = (sample.answers == sample.labels[:, None]).mean(axis=0)
@@ -182,8 +183,9 @@ def early_results(preflight: FirstLook, total_rows: int, workload: Workload | No
     if remaining_s < LONG_RUN_S:
         return
 
-    if workload is not None and not workload.seeks_accuracy and len(sample.members) > 1:
-        yield _predict_savings(preflight, workload.reference, workload.max_accuracy_loss)
+    # A budget or a required gain pays for accuracy, so no savings are expected.
+    if promise is not None and promise.budget is None and promise.accuracy.max_loss >= 0 and len(sample.members) > 1:
+        yield _predict_savings(preflight, promise.accuracy.of, promise.accuracy.max_loss)
     duration = f"{remaining_s / 60:.0f} minutes" if remaining_s >= 90 else f"{remaining_s:.0f} seconds"
     yield f"The remaining {remaining_rows:,} rows will take about {duration}."
 

@@ -267,11 +267,9 @@ class Predictions:
             return run(progress, checkpoint)
 
         # Savings can be predicted only from a sample that covers all models.
-        promise = project.file.promise
-        workload = None
-        if promise is not None and len(preflight.table.members) == len(self._students.pool.members):
-            workload = promise.workload(promise.accuracy.of, None)
-        for sentence in hub_models.early_results(preflight, len(data), workload):
+        has_all_models = len(preflight.table.members) == len(self._students.pool.members)
+        promise = project.file.promise if has_all_models else None
+        for sentence in hub_models.early_results(preflight, len(data), promise):
             announce(project, sentence)
 
         by_time = preflight.by_time(pool, partial(project.progress, step))
