@@ -145,25 +145,3 @@ VARIABLES = {
 
 INTERNAL_VARIABLES = {"COE_CALL_S", "COE_CLUSTER_ID", "COE_CONTENT", "COE_FOLDER", "COE_RELEASE", "COE_SERVER_ID"}
 """Variables that `coe` sets for its own processes."""
-
-FIRST_DEFAULTS = """\
-### defaults: 1
-
-A file without the key `defaults` has the values in the sections above. The guide describes `defaults: 2`, and these
-rules differ too:
-
-- **Audits** are on only under `differs`, as with `monitoring: null`. They recheck 2% of the early answers, budgeted at
-  2% of the planned cost. A plan of one cheap model has them only if a replica of the reference model needs no further
-  node or rent. It has none if that model is hosted, has a log in `data.answers` or scales to zero, or if you write
-  `cascade` without placing it.
-- **The target utilization** stays at 60%. `coe check` says what `auto` would save.
-- **A `scaling` section** with only keys such as `min_replicas: 2` has no standbys, and rents no nodes beyond the plan;
-  see [`max_replicas`](#servicescaling). Add `max_cost` or `rent_beyond_plan: true` to get standbys.
-- **Exports of live queries** expire only with a history, or if you write `history_days`. Otherwise they stay until the
-  next export, and commands warn about them.
-- **With 32 or more labels**, a guarantee that names its reference model keeps a class index for each set in the data.
-- **A prompted model without `decoding`** uses `greedy` if its log has no scores. Otherwise it scores like `likelihood`,
-  but learns reply formats. Its check stops if two replies state another class than the scored one. Mentions in prose
-  count only if half of the replies differ, or if all rows are scored as one class. Improbable class words only warn.
-- **An `openai` entry** with neither `classes` nor a log reads only whole replies and stated answers.
-"""

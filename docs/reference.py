@@ -29,16 +29,14 @@ from coe.members import shorthand
 from coe.members.deployment_entry import REPLICA_KEYS, DeploymentOptions
 from coe.members.server_entry import SERVER_KEYS
 from coe.members.shorthand import OpenAIOptions
-from coe.project.defaults import TABLES
 from coe.project.file import ProjectFile
 from coe.project.load.settings import LoadSettings
 from coe.serving.http import metrics as service_metrics
-from coe.storage.parsing import flow_yaml
 from coe.types import Member, Offer
 from coe.types.notes import SEVERITIES
 from coe.types.servers import ServedModel
 from coe.web.prometheus import Definition
-from docs.descriptions import FIRST_DEFAULTS, MACHINE_KEYS, MODEL_KEYS, VARIABLES
+from docs.descriptions import MACHINE_KEYS, MODEL_KEYS, VARIABLES
 from docs.note_codes import NOTE_CODES
 
 PAGE = Path(__file__).with_name("reference.md")
@@ -77,8 +75,6 @@ def reference() -> str:
         "### Exit codes\n",
         _list(EXIT_CODES.items()),
         "## Keys of coe.yaml\n",
-        "The defaults in these sections are those of a file without the key `defaults`. "
-        "[`defaults: 2`](#defaults-2) replaces some.\n",
         *_keys(ProjectFile, ""),
         *_keys(LoadSettings, "promise.load"),
         "### models\n\n```yaml\n" + _indented(shorthand.__doc__ or "") + "```\n",
@@ -90,8 +86,6 @@ def reference() -> str:
         _fields(ServedModel),
         "### routes.NAME\n",
         _fields(Route),
-        FIRST_DEFAULTS,
-        *_tables_of_defaults(),
         "## Keys of a classifier\n",
         _model_keys(),
         "## Keys of a machine\n\nFor example, `{aws/g6.xlarge: {usd_per_hour: 0.55, quota: 4}}`.\n",
@@ -176,14 +170,6 @@ def _keys(model: type[BaseModel], path: str) -> Iterator[str]:
     for name, field in model.model_fields.items():
         for inner in _models(field.annotation):
             yield from _keys(inner, f"{path}.{name}".lstrip("."))
-
-
-def _tables_of_defaults() -> Iterator[str]:
-    for number, rows in TABLES.items():
-        if rows:
-            yield f"### defaults: {number}\n\nThese values replace omitted keys, [if they apply](defaults.md).\n"
-            cells = ((f"`{row.key}`", f"`{flow_yaml(row.value)}`", row.effect) for row in rows)
-            yield _table(("Key", "Value", "Effect"), cells)
 
 
 def _kinds() -> Iterator[tuple[str, tuple[str, ...]]]:

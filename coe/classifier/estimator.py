@@ -51,6 +51,8 @@ from coe.data.labels import listed, spelled
 from coe.data.saving import as_file
 from coe.errors import InvalidInput, Problem
 from coe.members.prefit import cloned, unfrozen
+from coe.project.file import FILE
+from coe.storage.migrations.project_file import migrate_users_file
 from coe.students.in_memory import fit_students
 from coe.students.recipe import Targets
 from coe.types import BEST, Cascade, Certificate, Costs, FloatArray, Front, IntArray, Tier
@@ -128,7 +130,7 @@ class CascadeClassifier(ClassifierMixin, BaseEstimator):  # type: ignore[misc]  
     training_: str
     named_estimators_: Mapping[str, Any]
 
-    # The defaults for pickles of earlier releases.
+    # The defaults for pickles that lack these attributes.
     min_gain: float | None = None
     prefit = False
     time: str | None = None
@@ -304,7 +306,7 @@ class CascadeClassifier(ClassifierMixin, BaseEstimator):  # type: ignore[misc]  
         Args:
             folder: The project folder. It is created if necessary.
             strict: Whether to raise and write nothing, instead of warning, if a reloaded estimator fails or differs.
-            defaults: The table of defaults for a new coe.yaml. Pass 2 for a new project.
+            defaults: Has no effect, and can only be 2.
 
         Returns:
             The path of the folder.
@@ -314,6 +316,9 @@ class CascadeClassifier(ClassifierMixin, BaseEstimator):  # type: ignore[misc]  
                 lists different models, groups or rows.
         """
         check_is_fitted(self)
+        if defaults is not None:
+            migrate_users_file(Path(folder) / FILE, {"defaults": defaults}, {})
+
         if self._held_back is None:
             remedy = "fit it on more rows, or allow a larger loss; and save it before `drop_rows`"
             raise InvalidInput(Problem("save", "needs held-out rows", "too few rows to hold any out", remedy))
@@ -332,7 +337,7 @@ class CascadeClassifier(ClassifierMixin, BaseEstimator):  # type: ignore[misc]  
             confidence=self.confidence,
             is_label_free=self._is_label_free,
         )
-        save_project(folder, self.named_estimators_, x, data, content, guarantee, strict=strict, defaults=defaults)
+        save_project(folder, self.named_estimators_, x, data, content, guarantee, strict=strict)
 
         assert self.cascade_.certificate is not None  # even the reference model alone has one
         record_spent_error_budget(folder, self.cascade_.certificate.looks)

@@ -97,7 +97,6 @@ def save_project(
     guarantee: Guarantee,
     *,
     strict: bool,
-    defaults: int | None,
 ) -> None:
     """Write a project to a temporary folder, verify its estimators, and copy it to `folder`.
 
@@ -109,7 +108,6 @@ def save_project(
         content: The content of their file.
         guarantee: The guarantee that `fit` was given.
         strict: Whether a failed verification raises instead of warning.
-        defaults: The key `defaults` of a new coe.yaml, if any.
     """
     check_existing_project(folder, set(estimators), data)
     objects = {name: Estimator(estimator) for name, estimator in estimators.items()}
@@ -122,7 +120,7 @@ def save_project(
         written = sorted(staging.iterdir())
         warn_of_captures(staging, written, stacklevel=3)
 
-        write_project_file(staging, models, data, guarantee, defaults)
+        write_project_file(staging, models, data, guarantee)
         settings = read_project(staging)
         try:
             verify_models(staging, objects, Examples(x), first_id=1 if data["file"].endswith(".npz") else 0)
@@ -139,7 +137,7 @@ def save_project(
             with path.open("rb") as source:
                 files.write_atomically(folder / path.name, partial(shutil.copyfileobj, source))
 
-    write_project_file(folder, models, data, guarantee, defaults)
+    write_project_file(folder, models, data, guarantee)
 
 
 def _rewrite_named_files(
@@ -173,9 +171,7 @@ def _warn_of_kept_settings(folder: Path, new: ProjectFile, guarantee: Guarantee,
     """Warn if the existing coe.yaml has another guarantee than the classifier, or cannot load its estimators."""
     kept = read_project(folder)
 
-    lines = [f"defaults: {new.defaults}"] if new.defaults > kept.defaults else []
-    if _limits(kept) != _limits(new):
-        lines += guarantee.yaml_lines()
+    lines = guarantee.yaml_lines() if _limits(kept) != _limits(new) else []
     lines += [f"{name}: {flow_yaml(entry)}" for name, entry in outdated.items()]
 
     if lines:
@@ -188,12 +184,10 @@ def _limits(file: ProjectFile) -> dict[str, Any]:
         return {}
 
     limits = file.promise.model_dump(include={"accuracy", "differs", "each_class"})
-    return limits | {"each_class": None} if file.has_table_value("promise.each_class") else limits
+    return limits if file.promise.states_class_limits else limits | {"each_class": None}
 
 
-def write_project_file(
-    folder: Path, models: Mapping[str, Any], data: Mapping[str, str], guarantee: Guarantee, defaults: int | None
-) -> None:
+def write_project_file(folder: Path, models: Mapping[str, Any], data: Mapping[str, str], guarantee: Guarantee) -> None:
     """Write a coe.yaml with example values for the machines, latency and load, unless the folder has one."""
     if (folder / FILE).exists():
         return
@@ -201,7 +195,6 @@ def write_project_file(
     data_entry = data["file"] if len(data) == 1 else dict(data)
     promise_lines = [*guarantee.yaml_lines(), "p99: 200 ms", "load: 100/s"]
     parts = [
-        "" if defaults is None else f"defaults: {flow_yaml(defaults)}\n",
         files.to_yaml({"models": dict(models)}),
         "# held-out rows: no model was trained on them\n",
         files.to_yaml({"data": data_entry}),

@@ -1,6 +1,5 @@
 """`coe.yaml`, the one file that a user writes: models, data, machines and promises.
 
-    defaults: 2
     models:
       ridge: ridge.skops
       trees: trees.onnx
@@ -16,7 +15,6 @@ from __future__ import annotations
 
 import re
 import shlex
-from operator import attrgetter
 from pathlib import Path
 from typing import Annotated, Any, ClassVar, Literal, Self
 
@@ -27,25 +25,26 @@ from pydantic import (
     PlainValidator,
     TypeAdapter,
     ValidationError,
-    ValidationInfo,
-    field_validator,
     model_validator,
 )
 
 from coe.data.labels import spelled
 from coe.errors import InvalidInput, Problem, did_you_mean
 from coe.project.by_class import MistakePrices, Prevalence
-from coe.project.defaults import TABLES, validate_number, with_defaults
 from coe.project.entries import Places, TierEntry, as_tuple
 from coe.project.price_settings import PriceSettings
-from coe.project.promise import Accuracy as Accuracy  # the import path of earlier releases
-from coe.project.promise import Differs as Differs
-from coe.project.promise import Promise as Promise
-from coe.project.promise import Seconds
+from coe.project.promise import Promise, Seconds
 from coe.project.quantities import share
 from coe.project.sites import SiteSettings
 from coe.project.traffic import Traffic
+from coe.project.written_keys import without_repeated_defaults
 from coe.storage import files
+from coe.storage.migrations.project_file import (
+    FILE_VERSION,
+    migrate_kept_file,
+    migrate_users_file,
+    with_recorded_defaults,
+)
 from coe.storage.parsing import LineNumbers
 from coe.storage.validation import validate
 from coe.types import BEST, Access, Audits, FrozenModel, LedgerLimits, Name, PositiveCount, Tracing
@@ -54,9 +53,9 @@ from coe.types.base import ExtendedModel
 from coe.types.billing import BillingSettings
 from coe.types.clients import ModerationMap
 from coe.types.kubernetes import KubernetesSettings
-from coe.types.pool import STUDENT, ArrayDtype, InputTensor, Preprocessing, Tokenization
+from coe.types.pool import STUDENT, ArrayDtype, InputTensor, Preprocessing
 from coe.types.redis_address import RedisAddress
-from coe.types.scenarios import ScalingSettings, with_ceiling
+from coe.types.scenarios import ScalingSettings
 from coe.types.variants import with_variants
 from coe.types.workloads import RequestFormat
 
@@ -66,7 +65,17 @@ CORE = "core"
 
 Timings = dict[Name, dict[str, Annotated[dict[PositiveCount, Seconds], Field(min_length=1)]]]
 
-
+_CLASSIFIER_KEYS = {
+    "cascade",
+    "escalate_on",
+    "long_texts",
+    "moderation",
+    "monitoring",
+    "multi_label",
+    "placement",
+    "preprocessing",
+    "students",
+}
 _PLACE_OF_CODE = re.compile(r"(s3|gs)://[^/]+.*|local:///.+|/.+")
 
 
@@ -168,7 +177,7 @@ def _image(name: str) -> str:
 def _scaling(value: object) -> object:
     """Expand the short forms `true` and `false`."""
     if isinstance(value, bool):
-        return {"max_replicas": None} if value else None
+        return {} if value else None
     return value
 
 
@@ -199,25 +208,11 @@ class ServiceSettings(FrozenModel):
     """Deploy up to 32 rows of the data with each local model, and alert if a new replica's outputs differ from the
     certified ones. Synthetic inputs replace the rows if `.coeignore` names the data.
     """
-    strict_uploads: bool = False
-    """Leave out the files of models outside the plan. If the rows are withheld, also refuse to deploy a saved model
-    that holds a table or a secret, instead of warning.
-    """
-    strict_target: bool = False
-    """Refuse a change that could mean several of the project's services, and a trial that could rent another instance
-    type. By default, such a command warns and continues. Without a `name`, also compare inputs and classes to
-    recognize the project's service.
-    """
-    strict_rounds: bool = False
-    """End `coe sample --recertify` with an error before its test if a full disk, a lack of memory or a failed download
-    keeps it from retraining a student. By default, it warns and tests the other models.
-    """
-    cancellable_updates: bool = False
-    """Let a rollback or `coe down` end an update that is waiting for replicas or nodes. By default, they wait for
-    it.
-    """
-    shared_pin: bool = False
-    """After a rollback, `coe up` keeps the restored release in every clone. By default, other clones only warn."""
+    strict_uploads: ClassVar[bool] = True
+    strict_target: ClassVar[bool] = True
+    strict_rounds: ClassVar[bool] = True
+    cancellable_updates: ClassVar[bool] = True
+    shared_pin: ClassVar[bool] = True
 
     host: str = "127.0.0.1"
     """Address to listen on. `0.0.0.0` requires tokens, and is the default for a cluster with several routers."""
@@ -237,20 +232,20 @@ class ServiceSettings(FrozenModel):
     """If a model that a query needs is down or late: `answer` with the other models' flagged answer, which the
     certificate does not cover, or `reject` with 503.
     """
-    slow_calls: Literal["abandon", "wait"] = "abandon"
-    """If a call to the last tier takes longer than the SLO: `abandon` it, so that `degraded` applies, or `wait` until
-    the request's timeout. Without one, the wait is five times the SLO, and at least 5 s.
+    slow_calls: Literal["abandon", "wait"] = "wait"
+    """If a call to the last tier takes longer than the SLO: `wait` until the request's timeout, or `abandon` the call, so
+    that `degraded` applies. Without a timeout, the wait is five times the SLO, and at least 5 s.
     """
-    hung_calls: Literal["warn", "restart"] = "warn"
-    """If a model's call runs far beyond its usual time, and for at least 30 s: `warn` in the replica's log, or
-    `restart` the replica. With `restart`, a model must do slow one-time work while it loads.
+    hung_calls: Literal["warn", "restart"] = "restart"
+    """If a model's call runs far beyond its usual time, and for at least 30 s: `restart` the replica, or only `warn` in
+    its log. With `restart`, a model must do slow one-time work while it loads.
     """
     readiness: Literal["first_tier", "all_tiers"] = "first_tier"
     """The tiers that must be able to answer for `/readyz` to return 200. `all_tiers` lets a load balancer switch to
     another cluster when a later tier goes down.
     """
     audits: AuditSettings | None = None
-    """Drift detection. On with `monitoring` or `differs`; `null` turns them off."""
+    """Drift detection. On unless this key or `monitoring` is `null`."""
     ledger: LedgerLimits = LedgerLimits()
     """The record of every answer and call."""
     billing: BillingSettings = BillingSettings()
@@ -328,8 +323,6 @@ class ProjectFile(FrozenModel):
 
     name: Name | None = None
     """Project name; defaults to the folder name."""
-    defaults: Annotated[int, BeforeValidator(validate_number), Field(exclude=True)] = 2
-    """The table of defaults for omitted keys."""
     models: Annotated[
         dict[Name, Annotated[str | dict[str, Any], BeforeValidator(_model)]],
         Field(min_length=1),
@@ -342,8 +335,6 @@ class ProjectFile(FrozenModel):
     """Answer with sets of labels: `true` for all labels at a threshold of 0.5, another threshold, or the labels that
     matter, such as `[toxic, threat]` or `{toxic: 0.5, threat: 0.2}`.
     """
-    compact_sets: bool = False
-    """With 32 or more labels, give the data's sets of several labels no class index of their own, to save memory."""
     moderation: ModerationMap | None = None
     """The labels that flag a text at `/v1/moderations`, each with one or more of OpenAI's categories or with `other`:
     `{toxic: harassment, spam: other}`. By default, every label flags. `{}` turns the route off.
@@ -352,12 +343,8 @@ class ProjectFile(FrozenModel):
     """What a transformer does with a text beyond its token limit. `reject` refuses it before any model runs. `windows`
     scores up to 32 overlapping parts, and takes each label's highest score.
     """
-    preprocessing: Preprocessing = "standard"
-    """`fast` speeds up the decoding and resizing of image files for all models. A few answers may change."""
-    tokenization: Tokenization = "inline"
-    """`pipelined` tokenizes the next batch while a GPU runs this one, and lets the transformers of a tier share replicas
-    if their tokenizers are equal. No answer changes.
-    """
+    preprocessing: Preprocessing = "fast"
+    """How image files are decoded and resized for all models. `standard` is slower, and a few answers may differ."""
     machines: Annotated[tuple[str | dict[str, Any], ...], BeforeValidator(as_tuple)] = ()
     """A cloud (`aws`, `gcp`), patterns (`aws/g6.*`) or instance types (`aws/g6.xlarge`) from the bundled price list;
     `laptop` or `here`; or `cluster` for the
@@ -397,12 +384,6 @@ class ProjectFile(FrozenModel):
     """`true`, or a list of recipes such as `[ngrams]`, distills cheap models from the reference model. On by default
     with `differs` and a single model.
     """
-    strong_students: bool = False
-    """Also train the student `t5` where it can pay, and no longer the linear `minilm` beside it."""
-    cross_validation: bool = False
-    """Search on the students' out-of-fold outputs, so that they learn from all rows that the certificate does not need."""
-    fine_thresholds: bool = False
-    """Test about 200 thresholds, up to the first that fails, so that the certificate uses more of its allowance."""
     escalate_on: Literal["uncertainty", "disagreement", "learned"] = "uncertainty"
     """`disagreement` searches only tiers that answer when their models agree. Probabilities count only with students,
     which must also be confident. `learned` also tries a learned gate for the first tier, and needs `promise.differs`.
@@ -415,10 +396,6 @@ class ProjectFile(FrozenModel):
     """Whether the models of a tier may share replicas if they preprocess images or tokenize alike. With `false`, every
     model has its own deployments and its own entries in a plan's `placements`.
     """
-    extra_routers: bool = False
-    """Let a plan have several routers where one would do, if they meet the SLO on fewer nodes. Routers
-    on several nodes need `service.access`.
-    """
     prevalence: Prevalence = Field(default_factory=dict)
     """Class shares in production, if they differ from the data, such as `{fraud: 0.2%}`. Unlisted classes split the
     rest in proportion to the data. With `promise.differs`, these are the shares of the reference model's answers.
@@ -427,9 +404,9 @@ class ProjectFile(FrozenModel):
     """Misclassification costs by true and predicted class, such as `{fraud: {none: 120 USD}}`; unlisted errors are
     free. The planner minimizes the total cost including them.
     """
-    monitoring: Literal["audits", "shadow"] | None = None
+    monitoring: Literal["audits", "shadow"] | None = "audits"
     """`audits` rechecks a sample of answers to detect drift. `shadow` serves the reference model's answers, and reports
-    what the cascade would have changed and saved.
+    what the cascade would have changed and saved. `null` turns both off.
     """
     routes: dict[str, dict[str, Any]] = Field(default_factory=dict)
     """Gateway routes, keyed by the model name that applications send."""
@@ -441,8 +418,6 @@ class ProjectFile(FrozenModel):
     """Limits on the answers of hosted models that `coe score` stores for later jobs."""
     most_tiers: Literal[2, 3] = 2
     """Maximum number of tiers in the search."""
-    lazy_advice: bool = False
-    """Speed up a plain `coe check`: looser constraints and higher loads are priced only when something reads them."""
 
     @property
     def is_label_free(self) -> bool:
@@ -462,25 +437,31 @@ class ProjectFile(FrozenModel):
 
     @property
     def asks_for_audits(self) -> bool:
-        """Whether audits are turned on explicitly, so that they may add to the cost."""
+        """Whether audits are on. `service.audits` overrides `monitoring`."""
         if "audits" in self.service.model_fields_set:
             return self.service.audits is not None
         return self.monitoring is not None
 
     @property
-    def allows_free_audits(self) -> bool:
-        """Whether a plan of one cheap model may add the reference model for the default audits, if that costs nothing.
+    def allows_extra_routers(self) -> bool:
+        """Whether a plan may add routers to save nodes. On several nodes, they must listen on all addresses."""
+        service = self.service
+        is_host_restricted = "host" in service.model_fields_set and service.host != "0.0.0.0"
+        return not service.access.is_local and not is_host_restricted
 
-        A written cascade has only its own models, unless `placement` names the reference, as `coe plan --yaml` does.
-        """
-        if not self.is_label_free or "audits" in self.service.model_fields_set:
-            return False
-        return not self.cascade or self.reference in self.placement
+    @property
+    def extra_routers(self) -> bool:
+        """See `allows_extra_routers`."""
+        return self.allows_extra_routers
 
     @property
     def has_strict_target(self) -> bool:
         """Whether a change must identify its service. No gateway had several before that key, so all of them must."""
         return self.service.strict_target or bool(self.routes)
+
+    def has_table_value(self, _key: str) -> bool:
+        """Return True."""
+        return True
 
     @property
     def trains_students(self) -> bool:
@@ -498,21 +479,6 @@ class ProjectFile(FrozenModel):
         named = BEST if self.promise is None else (self.promise.differs or self.promise.accuracy).of
         return next(iter(self.models)) if named == BEST and len(self.models) == 1 else named
 
-    def has_table_value(self, key: str) -> bool:
-        """Return whether a dotted key has the value that `defaults` gives it. If it has no effect, that is no mistake."""
-        return any(row.key == key and row.value == attrgetter(key)(self) for row in TABLES[self.defaults])
-
-    @field_validator("service")
-    @classmethod
-    def _set_ceiling(cls, service: ServiceSettings, info: ValidationInfo) -> ServiceSettings:
-        if service.scaling is None:
-            return service
-
-        promise = info.data.get("promise")
-        is_load_varying = promise is not None and promise.varying_load is not None
-        scaling = with_ceiling(service.scaling, is_load_varying=is_load_varying)
-        return service.model_copy(update={"scaling": scaling})
-
     @model_validator(mode="after")
     def _can_keep_history(self) -> Self:
         ledger = self.service.ledger
@@ -526,20 +492,7 @@ class ProjectFile(FrozenModel):
     def _is_a_project(self) -> Self:
         if self.routes and (self.prevalence or self.mistakes):
             raise ValueError("prevalence and mistakes apply to classifiers, not to an LLM gateway")
-        if self.routes and (
-            keys := sorted(
-                {
-                    "cascade",
-                    "escalate_on",
-                    "monitoring",
-                    "placement",
-                    "preprocessing",
-                    "students",
-                    "tokenization",
-                }.union({"long_texts", "moderation", "multi_label"})
-                & self.model_fields_set
-            )
-        ):
+        if self.routes and (keys := sorted(_CLASSIFIER_KEYS & self.model_fields_set)):
             raise ValueError(f"{keys[0]}: applies to classifiers, not to an LLM gateway; remove it")
         if self.routes and self.prices is not None and not self.machines:
             raise ValueError("prices: applies to the instance types in machines, not to hosted models; remove it")
@@ -574,17 +527,26 @@ class ProjectFile(FrozenModel):
 
 
 def read_settings(path: Path) -> ProjectFile:
-    """Read a `coe.yaml`, and apply its table of defaults. Raises `InvalidInput` with every mistake in it."""
+    """Read a user's `coe.yaml`. Raises `InvalidInput` with every mistake in it."""
     keys, line_numbers = files.load_keys(path)
     return parse_settings(path, keys, line_numbers)
 
 
+def read_kept_settings(path: Path, version: int = FILE_VERSION) -> ProjectFile:
+    """Read a release's copy of `coe.yaml`, whose format has this version."""
+    keys, line_numbers = files.load_keys(path)
+    return parse_settings(path, migrate_kept_file(keys, version), line_numbers)
+
+
 def parse_settings(path: Path, keys: dict[str, Any], line_numbers: LineNumbers) -> ProjectFile:
     """Return the settings that a file's keys stand for. The path and the line numbers are for errors."""
+    keys = migrate_users_file(path, keys, line_numbers)
     written = validate(path, keys, line_numbers, ProjectFile)
-    if not TABLES[written.defaults]:
-        return written
-    return validate(path, with_defaults(keys, written, written.defaults), line_numbers, ProjectFile)
+
+    keys = without_repeated_defaults(keys, written)
+    if not written.routes:
+        keys["models"] = with_recorded_defaults(keys)["models"]
+    return validate(path, keys, line_numbers, ProjectFile)
 
 
 def read_project(folder: Path) -> ProjectFile:

@@ -95,9 +95,6 @@ class Project(ClassifierProject):
     400.0
     """
 
-    has_data = True
-    """Always true. It remains for programs of release 0.9.0."""
-
     def __init__(
         self,
         folder: str | Path = ".",
@@ -114,7 +111,7 @@ class Project(ClassifierProject):
         super().__init__(folder, progress, go_on)
 
     def __setstate__(self, state: dict[str, Any]) -> None:
-        """Unpickle a project. One of an earlier release lacks some attributes, and has `file` instead of `_file`."""
+        """Unpickle a project. Its state may lack some attributes, and have `file` instead of `_file`."""
         self._reloads = False
         self._stages = None
         self._local_cascade = None
@@ -162,7 +159,7 @@ class Project(ClassifierProject):
             groups: The group of each row, such as a patient id, if the rows are not independent.
             overwrite: Whether to replace a `coe.yaml` that was edited. An unedited one is always replaced.
             go_on: Approves requests to hosted models and to running Ray Serve applications, as for `Project`.
-            **keys: Other keys of `coe.yaml`, such as `cascade` or `service`. Pass ``defaults=2`` for a new project.
+            **keys: Other keys of `coe.yaml`, such as `cascade` or `service`.
 
         Returns:
             The project. Every command accepts its folder.

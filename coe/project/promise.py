@@ -112,9 +112,9 @@ class Promise(FrozenModel):
     """Plan the most accurate cascade for at most `2000 USD/month` or `0.05 USD per 1000 queries`.
     Limits in `accuracy`, `differs` and `each_class` also hold. `accuracy: {of: large}` only names the reference.
     """
-    each_class: ClassLimits = None
+    each_class: ClassLimits = AUTO
     """Maximum loss of recall per class against the reference model: `within 5 points`, or `{fraud: within 2 points}`.
-    `auto` gives each rare class the tightest limit that its rows can certify.
+    `auto` gives each rare class the tightest limit that its rows can certify, and `null` sets no limits.
     """
     load: Annotated[float | None, PlainValidator(_peak_load, json_schema_input_type=float | str | LoadSettings)]
     """A constant load such as 150/s, 40/min or 2M/day; `{mean: 50/s, peak: 150/s}`; or a file of rates over time. The
@@ -134,7 +134,7 @@ class Promise(FrozenModel):
     """Plan enough capacity to lose any one node. Losing the Ray head node also requires `service.redis`."""
     spot: Annotated[float, Field(ge=0, le=1), AcceptsPercent] = 0.0
     """Share of the load that may run on spot instances, such as `50%`."""
-    target_utilization: Annotated[float | Literal["auto"], BeforeValidator(_share_or_auto)] = DEFAULT_UTILIZATION
+    target_utilization: Annotated[float | Literal["auto"], BeforeValidator(_share_or_auto)] = "auto"
     """The highest share of a replica's or router's throughput that the peak load may use, such as 80%. A higher target
     rents fewer nodes, but leaves less room for bursts and wrong timings. `auto` starts at 60%, and rises to at most 82%
     for each model that the service has measured. With autoscaling, the replicas' target is

@@ -18,7 +18,6 @@ from coe.data.table_formats import FORMATS, ending_of
 from coe.data.time_order import holds_dates, row_times, sorted_time_column, splits_by_time, time_blocks
 from coe.errors import CoeError
 from coe.members.discovery import entries, models_in
-from coe.project.defaults import NEWEST
 from coe.project.hub_proposal import propose_hub_model
 from coe.project.moderation_proposal import propose_moderation
 from coe.project.text_proposal import TextTable, head_labels, is_multi_label_head, text_table
@@ -27,8 +26,6 @@ from coe.types.pool import STUDENTS
 HELD_OUT = {"test", "testing", "holdout", "heldout", "valid", "validation", "val", "eval", "dev", "rest"}
 TRAINING = {"train", "training"}
 _PLAIN_KINDS = {".skops": "sklearn", ".ubj": "xgboost", ".cbm": "catboost", ".onnx": "onnx"}
-
-_DEFAULTS_LINE = f"defaults: {NEWEST}"
 
 MAX_INSPECTED_TABLES = 5
 MIN_IMAGES = 10
@@ -61,7 +58,7 @@ def proposal(folder: Path) -> str | None:
     if not tables and not image_folders:
         return None if models else _text_proposal(folder)
 
-    lines = [_DEFAULTS_LINE, "models:"]
+    lines = ["models:"]
     if image_folders and kinds - {"transformers"}:
         lines += _RESIZE_COMMENT
     models = {path: _with_precisions(path, form) for path, form in models.items()}
@@ -108,7 +105,6 @@ def hub_proposal(folder: Path, name: str) -> str:
     model = propose_hub_model(name, () if texts is None else sorted(texts.label_names))
 
     lines = [
-        _DEFAULTS_LINE,
         "models:",
         *(f"  # {comment}" for comment in model.comments),
         f"  large: {_yaml(model.entry)}",
@@ -140,7 +136,7 @@ def _text_proposal(folder: Path) -> str | None:
         return None
 
     comments, entry = texts.example_model()
-    lines = [_DEFAULTS_LINE, "models:", *(f"  # {comment}" for comment in comments), f"  large: {_yaml(entry)}"]
+    lines = ["models:", *(f"  # {comment}" for comment in comments), f"  large: {_yaml(entry)}"]
 
     lines.append(_text_data_line(folder, texts))
     if texts.is_multi_label and texts.label_names:

@@ -73,9 +73,9 @@ class BillingSettings(FrozenModel):
     """Cost allocation tags, such as `{team: search, cost_center: "4711"}`, applied to nodes, disks and pods in the
     cluster files and to every row of `coe report --focus`.
     """
-    split: Literal["queries", "work"] = "queries"
-    """How a classifier service's cost is divided among the teams. `queries` divides each day by that day's queries.
-    `work` charges each team for the model calls that it caused, and divides the rest by the whole month's work.
+    split: Literal["queries", "work"] = "work"
+    """How a classifier service's cost is divided among the teams. `work` charges each team for the model calls that it
+    caused, and divides the rest by the whole month's work. `queries` divides each day by that day's queries.
     """
     idle: Literal["shared", "separate"] = "shared"
     """With `separate`, idle time stays on lines of its own, and is charged to no team."""

@@ -39,8 +39,8 @@ class KubernetesSettings(FrozenModel):
     """
     ledger_volume: LedgerVolume | None = None
     """A volume on which a classifier service's ledger outlives its pods."""
-    restricted: bool | None = None
-    """Run as user 1000 without privileges, as the Pod Security Standard `restricted` requires. Leave it off for an
+    restricted: bool = True
+    """Run as user 1000 without privileges, as the Pod Security Standard `restricted` requires. Write `false` for an
     image that must run as root.
     """
     ephemeral_storage_gib: PositiveCount = 8

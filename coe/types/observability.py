@@ -56,7 +56,7 @@ class LedgerLimits(ExtendedModel):
     history_rows: Annotated[int, Field(ge=0)] = 0
     """Most sampled inputs to keep with the reference model's answers for retraining, such as 100000. By default, none."""
     history_days: Positive = 90.0
-    """Age at which every command deletes a query from that history, and an export. Without a history, write it to apply it."""
+    """Age at which every command deletes a query from that history, and an export."""
 
     @property
     def one_in(self) -> int:

@@ -75,8 +75,6 @@ DEFAULT_PEAK_WINDOW_S = 1800.0
 DEFAULT_NODE_START_S = 240.0
 DEFAULT_GPU_NODE_START_S = 600.0
 """A GPU node boots, pulls an image of about 10 GB and installs packages."""
-MAX_REPLICAS_OF_0_4 = 100
-SCALING_KEYS_SINCE_0_5 = ("target_utilization", "peak_window_s", "node_start_s", "rent_beyond_plan", "max_cost")
 
 _AMOUNT = r"[0-9]{1,9}(?:\.[0-9]+)?"
 _MAX_COST = re.compile(rf"(?P<multiple>{_AMOUNT}) ?x|\$(?P<usd>{_AMOUNT}) ?/ ?h(?:our)?")
@@ -129,7 +127,15 @@ def _limit_of(limits: int | Mapping[str, int] | None, member: str) -> int | None
 class Scaling(ExtendedModel):
     """Autoscaling: replicas follow the load, and Ray's autoscaler rents their nodes. Short form: `scaling: true`."""
 
-    added: ClassVar[tuple[str, ...]] = ("max_routers", "gpu_node_start_s", *SCALING_KEYS_SINCE_0_5)
+    added: ClassVar[tuple[str, ...]] = (
+        "max_routers",
+        "gpu_node_start_s",
+        "target_utilization",
+        "peak_window_s",
+        "node_start_s",
+        "rent_beyond_plan",
+        "max_cost",
+    )
     kind: Literal["scaling"] = "scaling"
     version: Literal[1] = 1
     policy: Literal["ongoing", "reach"] = "reach"
@@ -261,11 +267,10 @@ class Scaling(ExtendedModel):
 
     @model_validator(mode="after")
     def _makes_sense(self) -> Self:
-        has_maximum = "max_replicas" in self.model_fields_set
         for member in ("", *self.named_models.values()):
             minimum = self.min_replicas_of(member)
             maximum = self.max_replicas_of(member)
-            if has_maximum and maximum is not None and maximum < minimum:
+            if maximum is not None and maximum < minimum:
                 for_model = f" for {member}" if member else ""
                 raise ValueError(f"max_replicas must be at least min_replicas, got {maximum} < {minimum}{for_model}")
 
@@ -283,30 +288,7 @@ class Scaling(ExtendedModel):
 class ScalingSettings(Scaling):
     """Autoscaling: replicas follow the load, and Ray's autoscaler rents their nodes. Short form: `scaling: true`."""
 
-    max_replicas: Annotated[PositiveCount | dict[Name, PositiveCount], _replica_limit(1)] | None = MAX_REPLICAS_OF_0_4
-    """Maximum replicas per model and instance type: a number, one per model, or `null` for the planned replicas. The
-    default is `null` instead with `defaults: 2`, `scaling: true`, a `min_replicas` of 0 or per model, `max_cost`,
-    `target_utilization`, `peak_window_s`, `node_start_s` or `rent_beyond_plan`. Otherwise, omitting this key implies
-    `rent_beyond_plan: false`, so there are no standbys, and a varying load is limited to the planned replicas.
-    """
-
-
-def with_ceiling(scaling: ScalingSettings, *, is_load_varying: bool) -> ScalingSettings:
-    """Return a project's settings with an explicit `max_replicas`.
-
-    The default ceiling is the plan. The exception is a project that release 0.4.0 could read, which may rely on free
-    nodes for loads above its plan. It keeps that release's ceiling, and rents no nodes for it.
-    """
-    if "max_replicas" in scaling.model_fields_set:
-        return scaling
-
-    has_new_minimum = isinstance(scaling.min_replicas, dict) or scaling.min_replicas == 0
-    has_new_keys = not scaling.model_fields_set.isdisjoint(SCALING_KEYS_SINCE_0_5)
-    if has_new_minimum or has_new_keys:
-        return scaling.model_copy(update={"max_replicas": None})
-
-    ceiling = None if is_load_varying else max(MAX_REPLICAS_OF_0_4, scaling.min_replicas_of(""))
-    return scaling.model_copy(update={"max_replicas": ceiling, "rent_beyond_plan": False})
+    # The section of `coe.yaml`. Pickled projects name this class.
 
 
 def start_key(offer: Offer) -> str:

@@ -18,7 +18,13 @@ from coe.errors import Command, InvalidInput, Problem, Stale
 from coe.members.checks.self_check import Samples
 from coe.members.code import check_unchanged
 from coe.project.cache import ProjectCache
-from coe.project.classifiers.deployment_record import RECORD_FILE, DeploymentRecord, input_digests, settings_digests
+from coe.project.classifiers.deployment_record import (
+    RECORD_FILE,
+    DeploymentRecord,
+    input_digests,
+    settings_digests,
+    with_current_settings,
+)
 from coe.project.file import ProjectFile
 from coe.project.folder import Progress, ProjectFolder, location
 from coe.project.project_data import ProjectData
@@ -116,7 +122,7 @@ def recorded_deployment(project: ProjectFolder) -> DeploymentRecord:
             remedy = f"correct the path; or, to deploy without the data, {remedy}"
         raise InvalidInput(Problem(str(project.folder / missing_data(project)), "does not exist", remedy=remedy))
 
-    record = files.read(path, DeploymentRecord)
+    record = with_current_settings(files.read(path, DeploymentRecord), project)
     _check_settings(project, record)
     for member in record.members:
         check_unchanged(member, project.folder)

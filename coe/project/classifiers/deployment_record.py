@@ -11,8 +11,12 @@ from collections.abc import Iterator
 from typing import Literal
 
 from coe.project.cache import digest, file_digest
-from coe.project.file import ProjectFile
+from coe.project.file import FILE, ProjectFile, parse_settings
 from coe.project.folder import ProjectFolder
+from coe.project.written_keys import without_repeated_defaults
+from coe.storage import files
+from coe.storage.migrations.project_file import equivalent_spellings, migrate_digests, migrate_users_file
+from coe.storage.validation import validate
 from coe.types import Audits, FrozenModel, Member, Plan, Prices
 from coe.types.clients import ClientSettings
 
@@ -32,7 +36,7 @@ class DeploymentRecord(FrozenModel):
         clients: The settings for clients of other APIs.
         features: The names of the numeric columns, in the models' order.
         is_withheld: Whether the plan's column examples are synthetic, because the rows were withheld.
-        inputs: The digests of the files that those keys name, and of a varying load. None up to release 0.9.0.
+        inputs: The digests of the files that those keys name, and of a varying load, if they were recorded.
     """
 
     kind: Literal["deployment"] = "deployment"
@@ -68,6 +72,27 @@ def settings_digests(file: ProjectFile) -> dict[str, str]:
     service = values.pop("service", {})
     values |= {f"service.{key}": service[key] for key in PLANNED_SERVICE_KEYS if key in service}
     return {key: digest(json.dumps(value))[:16] for key, value in values.items()}
+
+
+def has_current_settings(record: DeploymentRecord, project: ProjectFolder) -> bool:
+    """Return whether no key that a record depends on has changed since it was made."""
+    return with_current_settings(record, project).settings == settings_digests(project.file)
+
+
+def with_current_settings(record: DeploymentRecord, project: ProjectFolder) -> DeploymentRecord:
+    """Return a record whose digests equal the project's for each key that has not changed since it was made."""
+    if record.settings == settings_digests(project.file):
+        return record
+
+    path = project.folder / FILE
+    keys, line_numbers = files.load_keys(path)
+    written = migrate_users_file(path, keys, line_numbers)
+    settings = parse_settings(path, written, line_numbers)
+
+    spellings = equivalent_spellings(written, without_repeated_defaults(written, settings))
+    equivalent = [settings_digests(validate(path, dict(each), line_numbers, ProjectFile)) for each in spellings]
+    digests = migrate_digests(record.settings, settings_digests(settings), equivalent)
+    return record.model_copy(update={"settings": digests})
 
 
 def input_digests(project: ProjectFolder) -> dict[str, str]:

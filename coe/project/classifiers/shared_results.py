@@ -14,7 +14,7 @@ from pathlib import Path
 from coe.errors import CoeError, InvalidInput, Problem
 from coe.project.cache import ProjectCache, file_digest
 from coe.project.classifiers.deployable import has_live_data, missing_data
-from coe.project.classifiers.deployment_record import RECORD_FILE, DeploymentRecord, settings_digests
+from coe.project.classifiers.deployment_record import RECORD_FILE, DeploymentRecord, has_current_settings
 from coe.project.classifiers.stages.observations import store_observations, stored_observations
 from coe.project.folder import ProjectFolder
 from coe.project.history import MAX_RELEASES, RELEASES, InnerPath, Sha256
@@ -140,8 +140,8 @@ def restore_live_plan(project: ProjectFolder, find_file: Callable[[str, str], Pa
     if not missing_data(project):
         return
 
-    settings = settings_digests(project.file)
-    plan = next((plan for plan in read_results(project.cache).live_plans if plan.record.settings == settings), None)
+    latest_first = reversed(read_results(project.cache).live_plans)
+    plan = next((plan for plan in latest_first if has_current_settings(plan.record, project)), None)
     if plan is None:
         return
 
@@ -166,7 +166,7 @@ def _own_live_plan(project: ProjectFolder) -> DeploymentRecord | None:
             record = files.read(current.cache.path(RECORD_FILE), DeploymentRecord)
             for member in record.members:
                 check_unchanged(member, current.folder)
-            return record if record.settings == settings_digests(current.file) else None
+            return record if has_current_settings(record, current) else None
     return None
 
 

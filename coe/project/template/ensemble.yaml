@@ -1,4 +1,3 @@
-defaults: 2
 models:
   first: models:first
   second: models:second

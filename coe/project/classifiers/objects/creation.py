@@ -35,6 +35,7 @@ from coe.project.classifiers.objects.verification import verify_models
 from coe.project.file import FILE, read_project
 from coe.project.lock import hold_lock
 from coe.storage import files
+from coe.storage.migrations.project_file import migrate_users_file
 
 MODELS = "saved-models"
 DATA = "saved-data"
@@ -56,6 +57,7 @@ def write_project(
     """Write a project with these other `keys` of `coe.yaml`. See `Project.create` for the arguments."""
     if not overwrite:
         _check_replaceable(folder)
+    keys = migrate_users_file(folder / FILE, keys, {})
     _check_names(models)
     check_no_bare_deployment(models)
 

@@ -33,10 +33,11 @@ from coe.project.classifiers.deployment_record import (
     DeploymentRecord,
     input_digests,
     settings_digests,
+    with_current_settings,
 )
 from coe.project.classifiers.project import ClassifierProject
 from coe.project.classifiers.stages.observations import stored_observations
-from coe.project.file import FILE, ProjectFile, read_settings
+from coe.project.file import FILE, ProjectFile, read_kept_settings
 from coe.project.folder import Notify, ProjectFolder, service_name
 from coe.project.history import MAX_RELEASES, RECORD, RELEASES, SAMPLES, SOURCES, History, Release
 from coe.project.project_data import ProjectData
@@ -44,6 +45,7 @@ from coe.project.release_files import delete_unused_files, restore_files, store_
 from coe.project.rollout import travelling
 from coe.report.money import dollars, monthly
 from coe.storage import files
+from coe.storage.migrations.project_file import FILE_VERSION
 from coe.storage.permissions import private_folder
 from coe.storage.versioned import VERSION, read_fields
 from coe.types import FrozenModel, Plan
@@ -64,6 +66,7 @@ class DataRecord(FrozenModel):
         samples: The texts of the self-check's files, by their paths.
         origin: The source of their inputs.
         synthetic_columns: The plan's columns, with examples that are no values of the rows.
+        file_version: The format version of the release's `coe.yaml`, which states none.
     """
 
     sources: tuple[str, ...]
@@ -71,6 +74,7 @@ class DataRecord(FrozenModel):
     samples: dict[str, str]
     origin: Origin
     synthetic_columns: tuple[Column, ...]
+    file_version: int = 1
 
 
 # --- Keeping ---
@@ -184,6 +188,7 @@ def with_current_digests(history: History, source: Deployable, release: Release 
     if last.models and (models != release.models or not last.files.keys() <= release.files.keys()):
         return history
 
+    record = with_current_settings(record, source.project)
     last = last.model_copy(update={"models": models, "content": _content_digest(record, models)})
     return history.model_copy(update={"releases": (*earlier, last)})
 
@@ -228,6 +233,7 @@ def _data_record(source: Deployable, record: DeploymentRecord, samples: Samples)
         samples=samples.texts,
         origin=samples.origin,
         synthetic_columns=columns,
+        file_version=FILE_VERSION,
     )
 
 
@@ -302,12 +308,12 @@ def _open_release(project: ProjectFolder, folder: Path) -> Deployable:
     current_sources = (os.path.relpath(path, project.folder) for path in project.data_files)
     data_files = [folder / name for name in (*kept.sources, *current_sources)]
     samples = Samples({"": kept.samples}, kept.origin) if has_samples else None
-    return Deployable(project, record, folder, _settings(project, folder), data, data_files, kept_samples=samples)
+    settings = _settings(project, read_kept_settings(folder / FILE, kept.file_version))
+    return Deployable(project, record, folder, settings, data, data_files, kept_samples=samples)
 
 
-def _settings(project: ProjectFolder, folder: Path) -> ProjectFile:
+def _settings(project: ProjectFolder, kept: ProjectFile) -> ProjectFile:
     """Return the release's `coe.yaml`, with the current values of the settings that its plan does not depend on."""
-    kept = read_settings(folder / FILE)
     if kept.prices is not None:
         kept.prices.resolve_in(project.folder)
 

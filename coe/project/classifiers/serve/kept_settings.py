@@ -9,7 +9,7 @@ from typing import Any
 from coe.deploy.http_proxy import proxy_of, running_proxy
 from coe.errors import CoeError
 from coe.project.deployed_files import has_file_record
-from coe.project.file import FILE, read_settings
+from coe.project.file import FILE, read_kept_settings
 from coe.project.folder import ProjectFolder
 from coe.project.history import read_history
 from coe.project.identity import Identity, stated_route
@@ -28,7 +28,8 @@ def kept_keys(project: ProjectFolder, identity: Identity, served: Plan | None) -
     if has_file_record(project, served):
         for release in read_history(project.cache, is_local=False).releases[-1:]:
             with suppress(CoeError, OSError):  # another clone has deployed it
-                stated |= read_settings(stored_path(project.cache, release.files[FILE])).service.model_fields_set
+                kept = read_kept_settings(stored_path(project.cache, release.files[FILE]))
+                stated |= kept.service.model_fields_set
     return KEYS - stated
 
 
