@@ -1,6 +1,4 @@
-"""The options that restore the behavior of release 0.5.0, and the notes that name them after an upgrade."""
-
-import re
+"""The keys `share_replicas` and `readiness`, from `coe.yaml` to the plan and the Serve config."""
 
 import pytest
 import yaml
@@ -8,7 +6,6 @@ from PIL import Image
 
 import coe
 from coe.project.classifiers.serve.serve_config import write_cluster_files
-from coe.project.classifiers.serve.upgrade_notes import MARKER
 from coe.serving.app import CascadeArgs
 
 pytestmark = pytest.mark.slow
@@ -42,30 +39,17 @@ def folder(tmp_path):
     return tmp_path
 
 
-def proposed_options(folder):
-    notes = write_cluster_files(coe.open(folder), folder / "cluster")
-    return [re.search("`([^`]*)`$", note)[1] for note in notes if "as in 0.5.0" in note]
-
-
 def placed_models(folder):
     return {placement.member for placement in coe.open(folder).plan().placements}
 
 
-def test_an_upgrade_names_each_option_once_and_both_work_when_copied(folder):
-    assert proposed_options(folder) == proposed_options(folder) == []
+def test_both_keys_reach_the_service(folder):
     assert placed_models(folder) == {"left", "large"}
 
-    (folder / ".coe" / MARKER).unlink()  # as an older release leaves the folder
-    options = proposed_options(folder)
-    assert len(options) == 2
-    assert proposed_options(folder) == []
-
-    settings = yaml.safe_load(SETTINGS)
-    proposed = yaml.safe_load("\n".join(options))
-    proposed["service"] |= settings["service"]
-    (folder / "coe.yaml").write_text(yaml.safe_dump(settings | proposed))
-    (folder / ".coe" / MARKER).unlink()
-    assert proposed_options(folder) == []
+    settings = yaml.safe_load(SETTINGS) | {"share_replicas": False}
+    settings["service"]["readiness"] = "all_tiers"
+    (folder / "coe.yaml").write_text(yaml.safe_dump(settings))
+    write_cluster_files(coe.open(folder), folder / "cluster")
 
     args = yaml.safe_load((folder / "cluster/serve.yaml").read_text())["applications"][0]["args"]
     del args["folder"]
