@@ -6,7 +6,6 @@ releases the idle node. A call of `request_resources` would outlive the process.
 
 from __future__ import annotations
 
-import logging
 import math
 import time
 from collections.abc import Iterator
@@ -25,8 +24,6 @@ from coe.types import Offer
 from coe.utils import private_api
 from coe.utils.capabilities import uses_private_apis
 
-log = logging.getLogger("coe")
-
 START_TIMEOUT_S = 1800.0
 POLL_S = 5.0
 FIRST_REPORT_S = 15.0
@@ -42,21 +39,16 @@ class _Tenant:
 
 
 @contextmanager
-def rented_node(address: str, offer: Offer, *, is_strict: bool = False) -> Iterator[None]:
+def rented_node(address: str, offer: Offer) -> Iterator[None]:
     """Connect to a cluster, and keep a node of an instance type with a free GPU in it.
 
-    Args:
-        address: The cluster's address.
-        offer: The instance type.
-        is_strict: Whether to refuse a request that could rent another type, instead of warning.
-
     Raises:
-        Unavailable: The cluster cannot add such a node, or the cloud does not launch it.
+        Unavailable: The cluster cannot add such a node or might add another type, or the cloud does not launch it.
     """
     with connected(address):
         # The first actor asks for a whole GPU, so that a busy node of this type does not satisfy it.
         options = replica_options(offer, 1.0)
-        before = _state_before_request(offer, options["label_selector"], is_strict=is_strict)
+        before = _state_before_request(offer, options["label_selector"])
         with _tenant(options) as first:
             node_id = _wait_for_node(first, offer, options["label_selector"], before)
             with _tenant({"num_cpus": HELD_CPUS, "label_selector": {NODE_ID_LABEL: node_id}}) as second:
@@ -74,16 +66,12 @@ def _tenant(options: dict[str, Any]) -> Iterator[Any]:
         ray.kill(actor)
 
 
-def _state_before_request(offer: Offer, selector: dict[str, str], *, is_strict: bool) -> AutoscalerState:
-    """Return the autoscaler's state. If a request for a node could rent another type, warn or raise `Unavailable`."""
+def _state_before_request(offer: Offer, selector: dict[str, str]) -> AutoscalerState:
+    """Return the autoscaler's state, or raise `Unavailable` if a request for a node could rent another type."""
     risk = f"the cluster has no free {offer.node_type}, and {LACKS_V2}"
     deadline_s = time.monotonic() + FIRST_REPORT_S
 
     while (autoscaler := read_autoscaler()) is None and not _has_free_node(offer, selector):
-        if not is_strict:
-            log.warning("%s. To rent nothing then, write `strict_target: true` under `service` in coe.yaml.", risk)
-            break
-
         if time.monotonic() > deadline_s:
             raise Unavailable(f"{risk}. Nothing was rented. {_apply_files(offer)}")
         time.sleep(POLL_S)

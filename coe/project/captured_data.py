@@ -1,4 +1,4 @@
-"""Data inside model files: names it for the user, and keeps it in the folder with `service.strict_uploads`."""
+"""Data inside model files: names it for the user, and keeps withheld data from being deployed."""
 
 from __future__ import annotations
 
@@ -44,8 +44,7 @@ def check_captures(project: ModelFiles, uploads: Iterable[Path], notify: Notify)
         notify: Receives one sentence per file.
 
     Raises:
-        InvalidInput: With `service.strict_uploads`, a file holds data or a secret, although the rows are withheld or
-            `.coeignore` names the file.
+        InvalidInput: A file holds data or a secret, although the rows are withheld or `.coeignore` names the file.
     """
     problems = []
     for path in filter(_is_model_file, uploads):
@@ -53,15 +52,10 @@ def check_captures(project: ModelFiles, uploads: Iterable[Path], notify: Notify)
         private = [capture for capture in captures if capture.is_private]
         reason = _withheld_reason(project, path) if private else ""
 
-        if reason and project.file.service.strict_uploads:
+        if reason:
             rule = f"holds {_listed(private)}, which may not be deployed because {reason}"
             remedy = f"{REMEDY}; or, to deploy it as it is, add the line `!{path.as_posix()}` to {IGNORE}"
             problems.append(Problem(path.as_posix(), rule, remedy=remedy))
-        elif reason:
-            notify(
-                f"warning: {path.as_posix()} is deployed with {_listed(private)}, although {reason}. To avoid that, "
-                f"{REMEDY}. To refuse such files, set `service: {{strict_uploads: true}}`."
-            )
         elif captures:
             notify(f"{path.as_posix()} is deployed with {_listed(captures)}.")
 
@@ -88,7 +82,7 @@ def _captures_in(path: Path, where: str) -> list[Capture]:
 
     signs = [description for name, description in _SIGNS_OF_ROWS.items() if pickles.mentions(content, name)]
     if pickles.mentions(content, "coe.members.code_pickles"):
-        signs.append("the variables of its code, which release 0.8.0 did not check (save it again to see them)")
+        signs.append("the variables of its code, which the file does not list (save it again to see them)")
 
     size = f"{path.stat().st_size / 1000:,.0f} kB"
     return [Capture("", f"{' and '.join(signs)}, in a file of {size}")] if signs else []

@@ -23,7 +23,6 @@ from coe.deploy.package import IN_IMAGE, add_files, check_place, publish, stage,
 from coe.errors import Command, InvalidInput, Problem
 from coe.members.checks.self_check import NO_SAMPLES, Samples
 from coe.project.captured_data import check_captures
-from coe.project.cluster_choice import mark_as_last_up
 from coe.project.file import FILE
 from coe.project.folder import Notify, ProjectFolder, log
 from coe.project.layout import STATE
@@ -121,7 +120,6 @@ def change_to(
     """
     previous = running(project)
     files.write(project.cache.path(STATE), state)
-    mark_as_last_up(project)
 
     start_serve(config)
     loading_s = deploy_and_wait(
@@ -157,7 +155,7 @@ def environment(**variables: str) -> dict[str, Any]:
 
 
 def _release(project: ProjectFolder) -> str:
-    """The release of `coe` that has deployed the service; empty for 0.2.0 and earlier, which did not say it."""
+    """The release of `coe` that has deployed the service; empty if that is unknown."""
     try:
         application = yaml.safe_load(project.cache.path(CONFIG).read_text(encoding="utf-8"))["applications"][0]
         return str(application["runtime_env"]["env_vars"][RELEASE_ENV])
@@ -211,7 +209,7 @@ def packages(
 
 
 def forget_packages(project: ProjectFolder, code: Mapping[str, str]) -> None:
-    """Delete what earlier versions of the service had: no replica of theirs is left."""
+    """Delete the packages that the service no longer uses: none of their replicas is left."""
     for old in project.cache.path(CODE).resolve().glob("*.zip"):
         if old.as_uri() not in code.values():
             old.unlink()
@@ -222,8 +220,7 @@ def travelling(project: ModelFiles, named: list[Any], *others: str | Path) -> Co
     used = set(re.findall(rf"{STUDENTS}/([\w.-]+)", str(named)))
     unused = (path for path in project.folder.glob(f"{STUDENTS}/*") if path.name not in used)
     skipped = [*not_served(project), *unused, *(project.folder / name for name in others if name)]
-    skips_other_models = project.file.service.strict_uploads and not project.file.routes
-    models = list(project.file.models.values()) if skips_other_models else []
+    models = [] if project.file.routes else list(project.file.models.values())
     found = contents(project.folder, named, skipped, project.list_data().upload_rule, models)
     if not project.file.service.ledger.history_rows:
         return found

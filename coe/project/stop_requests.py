@@ -9,7 +9,7 @@ import os
 import socket
 import time
 from collections.abc import Callable, Iterator
-from contextlib import AbstractContextManager, contextmanager, nullcontext, suppress
+from contextlib import AbstractContextManager, contextmanager, suppress
 
 from coe.deploy import local_cluster
 from coe.deploy.cancellation import cancellable
@@ -27,7 +27,7 @@ def describe_process(command: str) -> str:
 
 @contextmanager
 def locked_ahead(project: ProjectFolder, address: str | None, *command: str) -> Iterator[None]:
-    """Take the project's lock. A cancellable update of the command's own service releases it at its next wait."""
+    """Take the project's lock. An update of the command's own service releases it at its next wait."""
     purpose = " ".join(["coe", *command])
     with try_lock(project.cache.folder) as state:
         is_busy = state is LockState.BUSY
@@ -46,8 +46,8 @@ def locked_ahead(project: ProjectFolder, address: str | None, *command: str) -> 
 
 
 def obey_requests(project: ProjectFolder, find_requester: Callable[[], str]) -> AbstractContextManager[None]:
-    """Enclose an update, which another command can end if the project sets `cancellable_updates`."""
-    return cancellable(find_requester) if project.file.service.cancellable_updates else nullcontext()
+    """Enclose an update, which another command can end."""
+    return cancellable(find_requester)
 
 
 def watch_requests(project: ProjectFolder) -> Callable[[], str]:

@@ -48,18 +48,8 @@ def clock(monkeypatch):
     return clock
 
 
-def state_before_request(*, is_strict):
-    return trial_node._state_before_request(coe.machines(["aws/g6.xlarge"]).offer("g6.xlarge"), L4, is_strict=is_strict)
-
-
-def test_without_a_report_a_trial_warns_and_goes_on_at_once(clock, caplog):
-    assert state_before_request(is_strict=False) == AutoscalerState()
-    assert clock.monotonic() == 0
-    assert "strict_target: true" in caplog.text
-
-
-def test_a_strict_trial_waits_for_a_first_report_and_then_rents_nothing(clock):
+def test_a_trial_waits_for_a_first_report_and_then_rents_nothing(clock):
     with pytest.raises(coe.Unavailable, match="Nothing was rented"):
-        state_before_request(is_strict=True)
+        trial_node._state_before_request(coe.machines(["aws/g6.xlarge"]).offer("g6.xlarge"), L4)
 
     assert clock.monotonic() >= trial_node.FIRST_REPORT_S

@@ -3,7 +3,6 @@
 from __future__ import annotations
 
 import pytest
-import yaml
 
 from coe.cluster.labels import NODE_TYPE_LABEL
 from tests.serving.autoscaler_case import L4, T4, wait_for, write_project
@@ -56,22 +55,8 @@ def test_a_trial_ends_if_the_type_is_sold_out_and_succeeds_when_it_is_back(tmp_p
         assert done.returncode == 0, done.stderr
 
 
-def test_a_trial_warns_of_autoscaler_v1_and_gets_its_only_type(tmp_path):
+def test_a_trial_rents_nothing_from_an_autoscaler_that_ignores_labels(tmp_path):
     write_project(tmp_path, port=8000)
-    groups = {L4: node_group({NODE_TYPE_LABEL: L4}, cpus=4, gpus=1, max_workers=1)}
-
-    with autoscaling_cluster(groups, settings={"RAY_enable_autoscaler_v2": "0"}) as cluster:
-        done = cluster.run("coe", "plan", "--measure", cluster.address, "--trial", L4, cwd=tmp_path)
-
-        assert done.returncode == 0, done.stderr
-        assert "v1 ignores labels" in " ".join(done.stderr.split())
-
-
-def test_a_strict_trial_rents_nothing_from_an_autoscaler_that_ignores_labels(tmp_path):
-    write_project(tmp_path, port=8000)
-    keys = yaml.safe_load((tmp_path / "coe.yaml").read_text())
-    keys["service"]["strict_target"] = True
-    (tmp_path / "coe.yaml").write_text(yaml.safe_dump(keys))
     groups = {name: node_group({NODE_TYPE_LABEL: name}, cpus=4, gpus=1, max_workers=1) for name in (T4, L4)}
 
     with autoscaling_cluster(groups, settings={"RAY_enable_autoscaler_v2": "0"}) as cluster:

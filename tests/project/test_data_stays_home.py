@@ -253,7 +253,6 @@ for name, preprocess in {
         preprocess={"large": preprocess}, cascade=["large"], machines=["aws/c7i.large"],
         promise={"accuracy": "within 5% of large", "p99": "2 s", "load": "5/s"},
         timings={"large": {"core": {1: "1 ms"}}, "unused": {"core": {1: "9 ms"}}},
-        service={"strict_uploads": True},
     )
 """
 
@@ -317,21 +316,6 @@ def test_captured_data_is_named_and_obeys_the_ignore_file(notebook, tmp_path, mo
         assert marked_files(tmp_path / "cluster") == {f"project/{pickle}": {STORED}}
 
 
-def test_without_strict_uploads_captured_data_is_deployed_with_a_warning(notebook, tmp_path):
-    folder = shutil.copytree(notebook[0] / "variable", tmp_path / "variable")
-    settings = yaml.safe_load((folder / "coe.yaml").read_text())
-    del settings["service"]
-    (folder / "coe.yaml").write_text(yaml.safe_dump(settings))
-    (folder / ".coeignore").write_text("saved-data/\n")
-
-    messages = " ".join(run(folder, "plan", "--write", tmp_path / "cluster").stderr.split())
-
-    assert "warning: saved-models/large.preprocess.pkl is deployed with `df`" in messages
-    assert "although .coeignore excludes saved-data/" in messages
-    assert "`service: {strict_uploads: true}`" in messages
-    assert (tmp_path / "cluster/project/saved-models/unused.pt").exists()
-
-
 def test_rows_inside_a_file_without_a_header_are_named(tmp_path):
     x = np.random.default_rng(0).normal(size=(300, 3))
     coe.Project.create(
@@ -359,18 +343,17 @@ def test_rows_inside_a_file_without_a_header_are_named(tmp_path):
     ],
     ids=["by-default", "read-by-code", "named-in-settings", "base-of-an-adapter", "word-of-a-vocabulary", "included"],
 )
-@pytest.mark.parametrize("is_strict", [True, False])
-def test_strict_uploads_leave_out_a_model_outside_the_plan(tmp_path, files, uploaded, is_strict):
+def test_uploads_leave_out_a_model_outside_the_plan(tmp_path, files, uploaded):
     others = {"other.onnx", "other.onnx.data", "base/config.json"}
     for name, text in (dict.fromkeys([*others, "adapter/weights.bin"], "") | files).items():
         (tmp_path / name).parent.mkdir(exist_ok=True)
         (tmp_path / name).write_text(text)
     models = {"small": {"transformers": "adapter"}, "base": {"transformers": "base"}, "other": "other.onnx"}
-    (tmp_path / "coe.yaml").write_text(yaml.safe_dump({"models": models, "service": {"strict_uploads": is_strict}}))
+    (tmp_path / "coe.yaml").write_text(yaml.safe_dump({"models": models}))
 
     contents = rollout.travelling(coe.open(tmp_path), ["adapter", "models:small"])
 
-    assert others & {path.as_posix() for path in contents.travelling} == (uploaded if is_strict else others)
+    assert others & {path.as_posix() for path in contents.travelling} == uploaded
 
 
 @pytest.mark.serving

@@ -1,4 +1,4 @@
-"""`serve run` of a plan in which `defaults: 2` replaces a GPU node with a second router."""
+"""`serve run` of a plan that replaces a GPU node with a second router."""
 
 import json
 
@@ -30,8 +30,9 @@ def test_both_routers_answer_and_are_billed(tmp_path):
         "promise": {"accuracy": "within 2% of large", "p99": "84 ms", "load": "28/s"},
         "service": {"router_time": "12 ms", "port": port, "access": {"tokens": "tokens.yaml"}},
     }
-    before = coe.open(write_project(tmp_path, {"large": 0.05}, **keys)).plan()
-    project = coe.open(write_project(tmp_path, {"large": 0.05}, defaults=2, **keys))
+    without_access = keys | {"service": {"router_time": "12 ms"}}
+    before = coe.open(write_project(tmp_path, {"large": 0.05}, **without_access)).plan()
+    project = coe.open(write_project(tmp_path, {"large": 0.05}, **keys))
 
     assert (before.router.replicas, before.node_counts) == (1, {"g4dn.xlarge": 4})
     assert (project.plan().router.replicas, project.plan().node_counts) == (2, {"g4dn.xlarge": 3})

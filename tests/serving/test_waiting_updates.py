@@ -33,8 +33,8 @@ def waiting_update(cluster, folder, ended_by):
 def test_up_keeps_the_settings_and_a_rollback_and_down_end_updates_that_wait_for_a_node(tmp_path):
     port = free_port()
     folder = write_project(tmp_path / "shop", "shop", port)
-    settings = yaml.safe_load((folder / "coe.yaml").read_text()) | {"lazy_advice": True}
-    settings["service"] = {"cancellable_updates": True}
+    settings = yaml.safe_load((folder / "coe.yaml").read_text())
+    del settings["service"]
     (folder / "coe.yaml").write_text(yaml.safe_dump(settings))
 
     entry = {"name": "api", "route_prefix": "/api", "import_path": "coe.serve:app", "args": {"project": str(folder)}}

@@ -40,7 +40,7 @@ def release_to_deploy(
         InvalidInput: There is no such release, or something that it needs is gone or has changed.
     """
     history = read_history(project.cache, is_local=entrance.is_local)
-    if switch == "resume" or (switch is None and not history.is_pinned_here):
+    if switch == "resume" or (switch is None and history.pinned is None):
         yield plan_to_deploy(project, entrance, record, notify), None
         return
 
@@ -51,7 +51,7 @@ def release_to_deploy(
     release = history.pinned if switch is None and history.pinned else _previous_release(project, history, notify)
     if switch is not None and not release.application and record.identity is not None and record.identity.relatives:
         others = " or ".join(record.identity.relatives)
-        log.warning("release %d is from coe 0.10.0 or earlier, so it may have run as %s", release.number, others)
+        log.warning("release %d does not record its application, so it may have run as %s", release.number, others)
 
     with restored_release(project, _with_available_files(project, history, release, record)) as source:
         evidence = live_evidence(project, source.plan)
