@@ -226,9 +226,9 @@ def _run_project(command: RunCommand, args: ProjectArgs) -> NoReturn:
 
             mount = _mount(command, blueprint, deployment.identity, replace=args.replace)
             begin = partial(deployment.begin, mount.route_prefix, mount.replaced)
-            url = foreground.deploy(blueprint, mount, wait_for_nodes=_waits_for_nodes(args), begin=begin)
+            finish = partial(deployment.finish, mount.name)
+            url = foreground.deploy(blueprint, mount, wait_for_nodes=_waits_for_nodes(args), begin=begin, finish=finish)
 
-            deployment.finish(mount.name)
             if _intent_of(command).is_temporary:
                 record_foreground(project.cache, url)
 

@@ -10,8 +10,8 @@ only when `serve.run` deploys it, or when Ray Serve builds it for a config file.
 from __future__ import annotations
 
 import uuid
-from collections.abc import Callable, Sequence
-from contextlib import AbstractContextManager, nullcontext
+from collections.abc import Callable, Iterator, Sequence
+from contextlib import AbstractContextManager, contextmanager, nullcontext
 from dataclasses import replace
 from functools import partial
 from typing import Protocol
@@ -60,7 +60,7 @@ class DeploymentSteps(Protocol):
         """Enclose the update of the cascade, after which Ray Serve gets the whole application."""
 
     def confirm(self, application: str) -> None:
-        """Follow a `serve.run` that has succeeded."""
+        """Follow a `serve.run` that has succeeded. Raises `Unavailable` if the deployed models fail their test."""
 
 
 _steps_by_plan: dict[str, DeploymentSteps] = {}
@@ -98,8 +98,9 @@ def _steps_of(router: Deployment) -> DeploymentSteps | None:
 
 
 def _confirm_run(application: BuiltApplication) -> None:
-    for steps in filter(None, map(_steps_of, filter(is_bound_router, application.deployments))):
-        steps.confirm(application.name)
+    with _failing_like_serve_run(application):
+        for steps in filter(None, map(_steps_of, filter(is_bound_router, application.deployments))):
+            steps.confirm(application.name)
 
 
 def _prepare_run(application: BuiltApplication, notify: Notify) -> None:
@@ -112,13 +113,20 @@ def _prepare_run(application: BuiltApplication, notify: Notify) -> None:
         if f"{router.name}_1" in names:
             raise name_conflict(router.name)
 
-    try:
+    with _failing_like_serve_run(application):
         for router in routers:
             steps = _steps_of(router)
             with nullcontext() if steps is None else steps.submitting(application.name):
                 _update_cascade(application, prefix_of(router.name), "serve run", notify)
+
+
+@contextmanager
+def _failing_like_serve_run(application: BuiltApplication) -> Iterator[None]:
+    """Convert `Unavailable` to the error that `serve.run` raises for a failed deployment."""
+    try:
+        yield
     except Unavailable as error:
-        raise RuntimeError(f"Deploying application {application.name} failed: {error}") from None  # as `serve.run` does
+        raise RuntimeError(f"Deploying application {application.name} failed: {error}") from None
 
 
 def _prepare_config_update(

@@ -76,7 +76,7 @@ def absent_applications(plan: Plan) -> Iterator[str]:
 
 
 def warn_of_absent_applications(plan: Plan, notify: Callable[[str], None]) -> None:
-    """Name the `absent_applications`. A builder goes on without them, since one config file may deploy both."""
+    """Name the `absent_applications`, for a deployment that may start together with them."""
     for message in absent_applications(plan):
         notify(f"warning: {message}. Its calls fail until it runs")
 

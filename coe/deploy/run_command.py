@@ -97,7 +97,7 @@ def mount_for_command(
         blueprint: The project.
         running: The cluster's applications by name.
         name: The application's name.
-        is_update: Whether the application of that name is an earlier version of the service.
+        is_update: Whether the application of that name already runs the service.
         replace: Whether applications with the same name or route prefix may be deleted.
 
     Raises:
@@ -153,11 +153,18 @@ class ForegroundApplication:
         self._plan: Mapping[str, Any] | None = None
 
     def deploy(
-        self, blueprint: Blueprint, mount: Mount, *, wait_for_nodes: bool, begin: Callable[[], None] = lambda: None
+        self,
+        blueprint: Blueprint,
+        mount: Mount,
+        *,
+        wait_for_nodes: bool,
+        begin: Callable[[], None] = lambda: None,
+        finish: Callable[[], None] = lambda: None,
     ) -> str:
         """Deploy or update the application, and return its URL when it answers. Without a proxy, the URL is empty.
 
-        `begin` is called after all checks, just before the first change.
+        `begin` is called after all checks, just before the first change, and `finish` once the application answers.
+        If `finish` fails, an application that ran before is left running, as after any other failed update.
         """
         assert blueprint.config is not None
         if running_proxy() is None:
@@ -193,8 +200,10 @@ class ForegroundApplication:
             is_working=lambda: wait_for_nodes,
         )
 
-        self._name = mount.name
         self._plan = plan
+        finish()
+
+        self._name = mount.name
         return url
 
     def run(self, deploy: Callable[[], None]) -> None:

@@ -30,7 +30,7 @@ from coe.errors import Unavailable
 from coe.members.devices import local_hardware
 from coe.project.classifiers.deployable import deployable
 from coe.project.classifiers.project import ClassifierProject
-from coe.project.classifiers.serve.deployment import Deployment, PackagedPlan, fit, locked_service, package, verify
+from coe.project.classifiers.serve.deployment import Deployment, PackagedPlan, fit, locked_service, package
 from coe.project.classifiers.serve.entrance import Entrance, builder_entrance
 from coe.project.classifiers.serve.replanned import plan_to_deploy
 from coe.project.classifiers.serve.target_nodes import Target
@@ -63,7 +63,7 @@ def _bind(project: ClassifierProject, *, local: bool | None, wait_for_nodes: boo
     # The user's replicas import the application, but deploy nothing.
     assert entrance.intent is not None
     intent = replace(entrance.intent, is_temporary=entrance.intent.is_temporary or address is None or is_replica())
-    entrance = replace(entrance, intent=intent, reads_local_files=True, has_http=False)
+    entrance = replace(entrance, intent=intent, needs_applications=False, reads_local_files=True, has_http=False)
 
     with locked(project, "Project.bind"):
         if (placeholder := config_placeholder(prefix)) is not None:
@@ -132,7 +132,7 @@ class _BoundDeployment:
 
     def confirm(self, application: str) -> None:
         with self._locked(application, announces=False):  # records the release
-            verify(self.packaged, application, _notify)
+            self.packaged.verify(application, _notify)
 
     @contextmanager
     def _locked(self, application: str, *, announces: bool) -> Iterator[SharedRecord]:

@@ -22,6 +22,7 @@ from functools import cached_property, partial
 
 from coe.deploy import service
 from coe.deploy.blueprint import Blueprint
+from coe.deploy.cancellation import cancellable
 from coe.deploy.deployment_access import absent_applications, warn_of_absent_applications
 from coe.deploy.served_plans import is_ready_with, wait_for_outcome
 from coe.errors import Unavailable, command_application
@@ -41,7 +42,6 @@ from coe.project.classifiers.serve.serve_config import (
     project_serve_config,
 )
 from coe.project.classifiers.serve.target_nodes import Target, choose_target
-from coe.project.classifiers.serve.upgrade_notes import upgrade_notes
 from coe.project.classifiers.serve.verification import verify_service
 from coe.project.classifiers.service_record import SharedRecord, locked_record
 from coe.project.classifiers.shared_results import share_observations
@@ -54,7 +54,7 @@ from coe.project.other_applications import announce_start, announce_update, warn
 from coe.project.release_files import delete_unused_files
 from coe.project.rollout import packages
 from coe.project.running import Where
-from coe.project.stop_requests import obey_requests, watch_requests
+from coe.project.stop_requests import watch_requests
 from coe.serving.app import CascadeArgs
 from coe.types import Plan, Pool
 from coe.utils.capabilities import warn_of_public_apis
@@ -73,6 +73,10 @@ class PackagedPlan:
     blueprint: Blueprint
     replaced: Plan | None
     ledger_subfolder: str
+
+    def verify(self, application: str, notify: Notify) -> None:
+        """Query the deployed models, and raise `Unavailable` if they fail."""
+        verify_service(self.source, self.target, self.samples, application, self.entrance, notify)
 
 
 @contextmanager
@@ -115,9 +119,8 @@ def locked_service(
             )
             return "" if is_futile else requester
 
-        stack.enter_context(obey_requests(project, find_requester))
-        with _checking(entrance, notify):
-            _settle_submission(project, entrance, record.identity, notify)
+        stack.enter_context(cancellable(find_requester))
+        _settle_submission(project, entrance, record.identity, notify)
         yield record
 
 
@@ -138,7 +141,7 @@ def fit(source: Deployable, entrance: Entrance, notify: Notify) -> Target:
         source, is_local=entrance.is_local, needs_nodes=entrance.needs_nodes, notify=notify, remedy=entrance.node_remedy
     )
 
-    if not entrance.is_strict:
+    if not entrance.needs_applications:
         warn_of_absent_applications(target.plan, notify)
     elif absent := list(absent_applications(target.plan)):
         raise Unavailable("\n".join(absent))
@@ -161,9 +164,8 @@ def package(
         notify(note)
 
     samples = sample_files(source, plan, notify)
-    with upgrade_notes(source.project, plan, notify):
-        references = file_references(plan, settings.access.tokens)
-        code = packages(source, code_place, references, notify, samples, warn=notify, is_local=target.is_local)
+    references = file_references(plan, settings.access.tokens)
+    code = packages(source, code_place, references, notify, samples, warn=notify, is_local=target.is_local)
 
     owner = None if identity is None else identity.service.with_own_ledger()
     is_apart = target.may_be_apart and (entrance.assumes_direct_ingress or service.has_direct_ingress())
@@ -230,43 +232,40 @@ class Deployment:
         if not self._entrance.is_local and self._entrance.intent is not None:
             warn_of_second_fleet(self.identity, self._plan, replaced, self._entrance.intent, self._notify)
 
-        with _checking(self._entrance, self._notify):
-            self._register()
-            history = self._read_history()
-            if self._restored is not None:
-                history = history.rolled_back_to(self._restored)
-            else:
-                history = with_current_digests(history, self.packaged.source, self._release)
-                self._warn_of_rollback(history)
+        self._register()
+        history = self._read_history()
+        if self._restored is not None:
+            history = history.rolled_back_to(self._restored)
+        else:
+            history = with_current_digests(history, self.packaged.source, self._release)
+            self._warn_of_rollback(history)
 
-            is_repeated = self._release is not None and history.is_current(self._release)
-            write_history(self._project.cache, history.changed(served=history.served if is_repeated else ""))
-            self._record.publish()
+        is_repeated = self._release is not None and history.is_current(self._release)
+        write_history(self._project.cache, history.changed(served=history.served if is_repeated else ""))
+        self._record.publish()
 
     def finish(self, application: str) -> None:
         """Verify the service, which now runs the plan, and make that the current release."""
         self._record_plan()  # it is billed even if it fails the test
-        verify(self.packaged, application, self._notify)
+        self.packaged.verify(application, self._notify)
 
-        with _checking(self._entrance, self._notify):
-            history = self._read_history()
-            if self._entrance.ends_pin:
-                history = history.without_pin()
+        history = self._read_history()
+        if self._entrance.ends_pin:
+            history = history.without_pin()
 
-            self._share_release()
-            _record_release(self._project, history, self._release, self._plan.fingerprint(), self._notify)
+        self._share_release()
+        _record_release(self._project, history, self._release, self._plan.fingerprint(), self._notify)
 
     def hand_over(self) -> None:
         """Leave the plan to Ray Serve. It becomes a release when a command finds it running."""
         self._record_plan()  # scripts read `served-plan.yaml` after `serve deploy`
 
-        with _checking(self._entrance, self._notify):
-            if command_application.get() is not None:  # otherwise, the user's code has yet to name the application
-                self._register()
+        if command_application.get() is not None:  # otherwise, the user's code has yet to name the application
+            self._register()
 
-            self._share_release()
-            submission = Submission(release=self._release, plan=self._plan.fingerprint())
-            write_history(self._project.cache, self._read_history().changed(submission=submission))
+        self._share_release()
+        submission = Submission(release=self._release, plan=self._plan.fingerprint())
+        write_history(self._project.cache, self._read_history().changed(submission=submission))
 
     def _register(self) -> None:
         register_service(
@@ -279,13 +278,10 @@ class Deployment:
 
     def _warn_of_rollback(self, history: History) -> None:
         if history.pinned is not None and not self._entrance.ends_pin:
-            effect = (
-                f"`{history.up_command()}` returns to release {history.pinned.number} until the pin is ended: "
-                f"{history.up_command('--resume')}"
-            )
             self._notify(
                 "warning: this deploys the project's plan, not the release that `coe up --rollback` has pinned. "
-                f"{effect if history.obeys_pin else history.pin_notice}"
+                f"`{history.up_command()}` returns to release {history.pinned.number} until the pin is ended: "
+                f"{history.up_command('--resume')}"
             )
 
         if self._release is not None and (undone := history.find_undone(self._release)) is not None:
@@ -309,12 +305,6 @@ class Deployment:
 
     def _read_history(self) -> History:
         return read_history(self._project.cache, is_local=self._entrance.is_local)
-
-
-def verify(packaged: PackagedPlan, application: str, notify: Notify) -> None:
-    """Query the deployed models. Only a strict entrance raises `Unavailable` if they fail."""
-    with _checking(packaged.entrance, notify):
-        verify_service(packaged.source, packaged.target, packaged.samples, application, notify)
 
 
 def _settle_submission(project: ProjectFolder, entrance: Entrance, identity: Identity | None, notify: Notify) -> None:
@@ -349,14 +339,3 @@ def _record_release(
     if before.releases and after.last_number > before.last_number:
         previous = before.releases[-1].number
         notify(f"this is release {after.last_number}; to return to {previous}: {after.up_command('--rollback')}")
-
-
-@contextmanager
-def _checking(entrance: Entrance, notify: Notify) -> Iterator[None]:
-    """Enclose a step that only `coe up` had up to release 0.9.0. For the other entrances, its failure is a warning."""
-    try:
-        yield
-    except Exception as error:
-        if entrance.is_strict:
-            raise
-        notify(f"warning: {error}")

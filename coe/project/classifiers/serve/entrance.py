@@ -23,7 +23,9 @@ class Entrance:
         is_local: Whether every model runs on this machine.
         needs_nodes: Whether missing nodes are an error. Otherwise, replicas wait for them.
         node_remedy: The advice in that error.
-        is_strict: Whether a failed check is an error instead of a warning, and a higher rent needs consent.
+        needs_applications: Whether the applications that the plan calls must be running. A config file or the user's
+            code may deploy them together with the cascade.
+        asks_about_rent: Whether a higher rent needs consent even if this clone's own check has measured it.
         ends_pin: Whether its success ends the pin of a rollback.
         is_rollback: Whether it ends another command's update that is waiting.
         awaits_ray_serve: Whether it waits for an update that Ray Serve is carrying out, instead of replacing it.
@@ -38,7 +40,8 @@ class Entrance:
     is_local: bool = False
     needs_nodes: bool = True
     node_remedy: str = ADD_NODES
-    is_strict: bool = False
+    needs_applications: bool = True
+    asks_about_rent: bool = False
     ends_pin: bool = False
     is_rollback: bool = False
     awaits_ray_serve: bool = True
@@ -68,5 +71,6 @@ def builder_entrance(project: ProjectFolder, *, is_local: bool, needs_nodes: boo
         ),
         is_local=is_local or machines.is_here(project.file.machines),
         needs_nodes=needs_nodes,
+        needs_applications=not is_config,
         awaits_ray_serve=not is_config,  # Ray Serve has already replaced the earlier config
     )

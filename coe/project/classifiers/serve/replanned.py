@@ -50,7 +50,7 @@ def _measured_plan(project: ClassifierProject, entrance: Entrance, record: Share
         notify(f"The service's latest measurements need other nodes, so they are not applied yet: {Command('check')}")
         store_observations(project.cache, served.observations or Observations())
     else:
-        needs_consent = entrance.is_strict or record.has_new_measurements
+        needs_consent = entrance.asks_about_rent or record.has_new_measurements
         plan_for_update(project, source.plan, served, notify, needs_consent=needs_consent)
     return deployable(project)
 

@@ -24,7 +24,6 @@ from coe.project.classifiers.deployable import Deployable, with_results
 from coe.project.classifiers.serve.check_samples import sample_files
 from coe.project.classifiers.serve.deployed_project import report_settings
 from coe.project.classifiers.serve.sample_origin import keeps_deployed_rows
-from coe.project.classifiers.serve.upgrade_notes import upgrade_notes
 from coe.project.cluster_files import refuse_own_folder, write_files
 from coe.project.file import FILE
 from coe.project.offers import named_offers
@@ -150,8 +149,7 @@ def write_cluster_files(project: ClassifierProject, folder: Path, trial: Offer |
     samples = sample_files(source, plan, notes.append)
 
     references = list(file_references(plan).values())
-    with upgrade_notes(project, plan, notes.append):
-        notes += write_files(project, plan, references, config, folder, samples, report_settings(project), trial=trial)
+    notes += write_files(project, plan, references, config, folder, samples, report_settings(project), trial=trial)
     return (*notes, *_server_notes(source, plan), *ceiling_notes(plan, source.file.service.scaling))
 
 

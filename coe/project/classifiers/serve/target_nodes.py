@@ -117,7 +117,7 @@ def match_cluster(source: Deployable, notify: Notify = lambda _: None) -> Matchi
     if head is None or matching.missing():
         return matching
 
-    # Cluster files of earlier releases gave the head a type from the price list that `machines` does not name.
+    # The head's label may name a type from the price list that `machines` lacks. It is billed all the same.
     labeled = (offer for offer in machines.price_list().offers if offer.node_type == head.node_type)
     offer = matching.offer_of(head) or next(labeled, None)
     offer = offer and declared_offer(matching, head, offer)

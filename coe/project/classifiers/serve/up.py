@@ -109,7 +109,7 @@ def up(
             ),
             is_local=local or _has_machines_here(project) or (address is None and is_running_here),
             node_remedy=f"{missing_nodes_remedy()}.",
-            is_strict=True,
+            asks_about_rent=True,
             ends_pin=switch == "resume",
             is_rollback=switch == "rollback",
             awaits_ray_serve=switch != "rollback",

@@ -10,22 +10,25 @@ from coe.members.checks.self_check import Samples, sample_file
 from coe.members.checks.synthetic_rows import synthetic_rows
 from coe.project.classifiers.deployable import Deployable
 from coe.project.classifiers.project import ClassifierProject
+from coe.project.classifiers.serve.entrance import Entrance
 from coe.project.classifiers.serve.target_nodes import Target
 from coe.project.folder import Notify
 from coe.types import Plan
 
 
-def verify_service(source: Deployable, target: Target, samples: Samples, application: str, notify: Notify) -> None:
+def verify_service(
+    source: Deployable, target: Target, samples: Samples, application: str, entrance: Entrance, notify: Notify
+) -> None:
     """Raise `Unavailable` if the deployed models fail, or contradict their certificate."""
     plan = target.plan
     withheld_reason = "" if target.is_local else source.data.withheld_reason
 
     wait_for_hung_replicas(application, plan, notify)
     if source.results is not None and not withheld_reason:
-        _run_smoke_test(source.results, plan, application)
+        _raise_faults(_faults_on_data(source.results, plan, application), "a row of the data", entrance)
         _compare_with_log(source.results, plan, application, notify)
     else:
-        _run_synthetic_smoke_test(plan, application, samples)
+        _raise_faults(_faults_on_synthetic_input(plan, application, samples), "a synthetic input", entrance)
         _note_uncompared_log(source, plan, notify)
 
     for alert in self_check_alerts(application, plan) if samples.texts else ():
@@ -35,27 +38,33 @@ def verify_service(source: Deployable, target: Target, samples: Samples, applica
 def _reason_to_send_no_rows(source: Deployable) -> str:
     if source.data.missing:
         return f"{source.data.missing} is not on this machine"
-    return "this is an earlier release" if source.results is None else source.data.withheld_reason
+    return "this is a kept release" if source.results is None else source.data.withheld_reason
 
 
-def _run_smoke_test(project: ClassifierProject, plan: Plan, application_name: str) -> None:
-    """Send a row to the deployed models, and raise `Unavailable` if any of them fails."""
+def _faults_on_data(project: ClassifierProject, plan: Plan, application_name: str) -> dict[str, str]:
+    """Send a row to the deployed models, and return the error of each one that fails."""
     row = project.stages.students.held_out.x[:1]
     certified = project.stages.predictions.held_out_table()
-    _raise_faults(faults(application_name, plan, row, certified), "a row of the data")
+    return faults(application_name, plan, row, certified)
 
 
-def _run_synthetic_smoke_test(plan: Plan, application_name: str, samples: Samples) -> None:
-    """Raise `Unavailable` if a deployed model fails on a synthetic input that it accepted on this machine."""
-    if samples.texts and samples.origin == "synthetic":
-        errors = faults(application_name, plan, synthetic_rows(plan.pool, 1))
-        _raise_faults({m: error for m, error in errors.items() if sample_file(m) in samples.texts}, "a synthetic input")
+def _faults_on_synthetic_input(plan: Plan, application_name: str, samples: Samples) -> dict[str, str]:
+    """Return the error of each deployed model that fails on a synthetic input that it accepted on this machine."""
+    if not samples.texts or samples.origin != "synthetic":
+        return {}
+
+    errors = faults(application_name, plan, synthetic_rows(plan.pool, 1))
+    return {member: error for member, error in errors.items() if sample_file(member) in samples.texts}
 
 
-def _raise_faults(errors: Mapping[str, str], item: str) -> None:
-    if errors:
-        details = "; ".join(f"{member} raised {error}" for member, error in errors.items())
-        raise Unavailable(f"the service is running, but {details} on {item}. Fix the error, then run: {Command('up')}")
+def _raise_faults(errors: Mapping[str, str], item: str, entrance: Entrance) -> None:
+    if not errors:
+        return
+
+    details = "; ".join(f"{member} raised {error}" for member, error in errors.items())
+    is_builder = entrance.intent is not None and entrance.intent.is_builder
+    retry = "deploy it again" if is_builder else f"run: {Command('up')}"
+    raise Unavailable(f"the plan was deployed, but {details} on {item}. Fix the error, then {retry}")
 
 
 def _note_uncompared_log(source: Deployable, plan: Plan, notify: Notify) -> None:
