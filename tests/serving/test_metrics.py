@@ -81,7 +81,6 @@ def test_metrics_are_the_report_of_the_same_records() -> None:
         saved = saving.baseline_usd_per_1k - saving.cascade_usd_per_1k
         key = ("large on a100-node", saving.basis)
         assert found["coe_cost_saved_usd"][key] == pytest.approx(saved * whole.served.answered / 1000)
-    assert found["coe_cost_saved_usd_total"] == found["coe_cost_saved_usd"]
     reached = found["coe_tier_arrivals_total"]
     assert reached[("2",)] / reached[("1",)] == whole.tiers[1].reach
     assert found["coe_escalations_total"] == {("1",): reached[("2",)], ("2",): 0}
@@ -105,21 +104,19 @@ def test_counters_never_fall() -> None:
         running.add(record, end_s(record))
         if number % 100 == 0:
             found = scraped(running, end_s(record))
-            for name in (n for n in found if n.endswith(("_total", "_bucket")) and "saved_usd" not in n):
+            for name in (n for n in found if n.endswith(("_total", "_bucket"))):
                 for key, value in before.get(name, {}).items():
                     assert found[name][key] >= value - 1e-12, (name, key)
             before = dict(found)
 
 
 def test_only_counters_are_named_as_such() -> None:
-    """As `promtool check metrics` asks, but for the one older name."""
+    """As `promtool check metrics` asks."""
     running = counted(case.records(), case.START_S - 9)
     text = exposition(running, live_view(running, NOW_S, router="r1", audits=AUDITS)).decode()
     kinds = dict(re.findall(r"^# TYPE (\w+) (\w+)$", text, flags=re.MULTILINE))
     assert kinds["coe_cost_saved_usd"] == "gauge"
-    assert {name for name, kind in kinds.items() if kind != "counter" and name.endswith("_total")} == {
-        "coe_cost_saved_usd_total"
-    }
+    assert not {name for name, kind in kinds.items() if kind != "counter" and name.endswith("_total")}
 
 
 def test_the_designs_names_are_there() -> None:
@@ -132,7 +129,7 @@ def test_the_designs_names_are_there() -> None:
         "coe_votes_total",
         "coe_cost_usd_total",
         "coe_hourly_cost_usd",
-        "coe_cost_saved_usd_total",
+        "coe_cost_saved_usd",
     } <= found.keys()
 
 

@@ -106,11 +106,6 @@ METRICS = {
         "baseline",
         "cost_basis",
     ),
-    "coe_cost_saved_usd_total": gauge(
-        "Alias of coe_cost_saved_usd. A gauge despite its suffix.",
-        "baseline",
-        "cost_basis",
-    ),
     "coe_traffic_shift": gauge(
         "1 if the first tier's escalations, classes or confidences differ from the certification rows. This proves no"
         " loss of accuracy.",
@@ -257,7 +252,6 @@ def _dollars(view: LiveView) -> Readings:
     if view.baseline is not None:
         saved = {(view.baseline, c.basis): c.saved_usd for c in everything}
         yield "coe_cost_saved_usd", saved
-        yield "coe_cost_saved_usd_total", saved
 
 
 def _replanning(view: LiveView) -> Readings:
