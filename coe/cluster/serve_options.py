@@ -1,4 +1,4 @@
-"""Options of Ray Serve's deployments that older versions lack, or take in another form."""
+"""Options of Ray Serve's deployments that some versions of Ray lack, or take in another form."""
 
 from __future__ import annotations
 

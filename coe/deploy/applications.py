@@ -11,7 +11,6 @@ import logging
 from collections.abc import Iterator, Mapping
 from contextlib import contextmanager
 from dataclasses import dataclass, replace
-from pathlib import Path
 from typing import Any
 
 import ray
@@ -52,7 +51,7 @@ class Served:
     folder: str | None = None
     """The folder of the project whose gateway it is."""
     release: str = ""
-    """The release of `coe` that has deployed it; empty for 0.2.0 and earlier, and for all that is not ours."""
+    """The release of `coe` that has deployed it; empty if that is unknown, or if it is not ours."""
     has_deployments: bool = True
     """False while Ray Serve is still creating the application."""
     is_bound: bool = False
@@ -79,8 +78,6 @@ def _served(details: Mapping[str, Any]) -> Served:
     written = (details.get("deployed_app_config") or {}).get("args") or {}
     plan = (first.get("user_config") or {}).get("plan") or written.get("plan")
     folder = environment.get(FOLDER_ENV)
-    if folder is None and written.get("folder") and "routes" in (first.get("user_config") or {}):
-        folder = str(Path(written["folder"]).parent.parent)  # release 0.2.0 did not say it
     is_bound = bool((first.get("user_config") or {}).get("is_bound"))
     further_plans = tuple(config["user_config"]["plan"] for config in routers[1:] if _is_bound_router(ROUTER, config))
 
@@ -232,10 +229,7 @@ def send(application: BuiltApplication | RunTarget) -> None:
 
 
 def send_file(config: Mapping[str, Any]) -> None:
-    """Put the application of a `serve.yaml` into the file that Serve keeps, beside those of others.
-
-    Serve only takes a policy for the scaling of a whole application from there.
-    """
+    """Put the application of a `serve.yaml` into the file that Serve keeps, beside those of others."""
     with quiet():
         (entry,) = ServeDeploySchema.model_validate(config).applications
         _write_file(without=entry.name, entry=entry)

@@ -90,7 +90,6 @@ def check_entry(blueprint: Blueprint, entry: ServeApplicationSchema) -> None:
         prefix = blueprint.route_prefix
         rule = f"must be set, because Ray Serve does not read service.route_prefix ({prefix}) from coe.yaml"
         remedy = f"add `route_prefix: {prefix}` to the application in the config file"
-        remedy += ", or `route_prefix: /` to serve it where coe 0.4.0 did"
         raise InvalidInput(Problem(f"application {entry.name}: route_prefix", rule, remedy=remedy))
 
 

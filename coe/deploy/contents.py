@@ -6,7 +6,7 @@ What the plan names travels: weights, modules, and the modules that these import
 - nor do Python files that nothing imports: where models run, the folder comes before installed packages, so that a
   `pandas.py` would take the place of pandas;
 - tables, logs and notebooks only travel where the models' code or settings speak of such files;
-- with `service.strict_uploads`, the weights of models outside the plan only travel if code or settings name them;
+- the weights of models outside the plan only travel if code or settings name them;
 - the project's data follows `coe.project.project_data`;
 - the rest travels, since a model may read a vocabulary or a list of labels, and is named to the user.
 
@@ -71,8 +71,6 @@ class Contents:
     others: tuple[Path, ...]
     """Those that travel, since nobody knows whether a model reads them."""
     left_out: tuple[Path, ...]
-    changed: tuple[Path, ...] = ()
-    """The files that `.coeignore` treated differently up to release 0.4.0."""
 
     @property
     def travelling(self) -> tuple[Path, ...]:
@@ -85,14 +83,6 @@ class Contents:
             yield f"the upload also includes {_listed(self.others)}; list files that the models do not need in {IGNORE}"
         if self.left_out:
             yield f"the upload excludes {_listed(self.left_out)}; list files that the models need in {IGNORE}, prefixed with !"
-
-        newly_included = sorted(set(self.changed) & set(self.others))
-        newly_excluded = sorted(set(self.changed) & set(self.left_out))
-        for action, paths in (("includes", newly_included), ("excludes", newly_excluded)):
-            if paths:
-                names = ", ".join(path.as_posix() for path in paths[:_SHOWN])
-                more = f" and {len(paths) - _SHOWN} more" if len(paths) > _SHOWN else ""
-                yield f"{IGNORE} follows the rules of .gitignore, so unlike in 0.4.0 the upload {action} {names}{more}"
 
 
 def _listed(paths: Collection[Path]) -> str:
@@ -129,8 +119,8 @@ def contents(
     unused = _unused_weights(folder, there, needed, models)
     has_code = any(path.suffix == ".py" for path in needed)
 
-    def is_uploaded(path: Path, override: bool | None) -> bool:
-        if override is not None:
+    def is_uploaded(path: Path) -> bool:
+        if (override := ignore_file.includes(path)) is not None:
             return override
 
         rule = data_rule(folder / path)
@@ -140,20 +130,13 @@ def contents(
 
     others: list[Path] = []
     left_out: list[Path] = []
-    changed: list[Path] = []
     for path in (path for path in there if path not in needed):
-        override = ignore_file.includes(path)
-        is_included = is_uploaded(path, override)
-        if is_included:
+        if is_uploaded(path):
             others.append(path)
         elif has_code or path not in unused:  # only code could miss another model's weights
             left_out.append(path)
 
-        old_override = ignore_file.included_until_0_4(path)
-        if old_override != override and is_uploaded(path, old_override) != is_included:
-            changed.append(path)
-
-    return Contents(tuple(sorted(needed)), tuple(others), tuple(left_out), tuple(changed))
+    return Contents(tuple(sorted(needed)), tuple(others), tuple(left_out))
 
 
 def _unused_weights(folder: Path, there: Collection[Path], needed: set[Path], models: Collection[object]) -> set[Path]:

@@ -30,7 +30,6 @@ from coe.deploy import gpu_check
 from coe.deploy.applications import applications
 from coe.deploy.connection import connected
 from coe.deploy.gpu_check import GpuReport, tried_gpus
-from coe.deploy.local_cluster import AUTH_ENV
 from coe.deploy.manifests.systemd import LINK_OUTAGE, SUPERVISE, remote_node_types
 from coe.deploy.pending_replicas import pending_deployments
 from coe.deploy.proxy_files import proxy_fallback
@@ -184,7 +183,7 @@ def examine(
             elif url is not None:
                 now, served = rollout(name), applications()[name]
                 release, limit = served.release, _limit_in_service(served.plan, nodes)
-                state = f"{url}, {now.failure or now}; deployed by coe {release or '0.2.0 or earlier'}"
+                state = f"{url}, {now.failure or now}; deployed by {_describe_release(release)}"
                 view = _live_view(url)
                 found = [*_other_release(release), *_findings_of_service(url, now, logs)]
                 found += [*_findings_of_dashboard(view, logs, limit), *_pending_replicas(name, view)]
@@ -258,7 +257,6 @@ def _findings_here(versions: dict[str, str]) -> list[Finding]:
         *_protobuf_conflict("this machine", versions),
         *_untested_versions("this machine", versions),
         *_missing_capabilities(versions["ray"]),
-        *_left_token(versions["ray"]),
         *(
             Finding(level="hint", text=f"{package} is not installed", remedy=f"pip install {package}")
             for package in missing
@@ -289,28 +287,17 @@ def _missing_capabilities(ray_version: str) -> Iterator[Finding]:
         yield Finding(level="hint", text=text, remedy=f"upgrade to Ray {capability.since} or later")
 
 
-def _left_token(ray_version: str) -> Iterator[Finding]:
-    """A token in the user's home, which `coe up --local` of release 0.2.0 made there for its own clusters.
-
-    Before Ray 2.61, which always wants one, it turns tokens on for every cluster that is started here, and programs do not know.
-    """
-    path = Path(os.path.expanduser("~/.ray/auth_token"))
-    is_always_wanted = capabilities.has_tokens_by_default(ray_version)
-    if path.exists() and not is_always_wanted and AUTH_ENV not in os.environ:
-        text = (
-            f"{path} exists, possibly left by coe 0.2.0: local `ray start` clusters reject clients without this token"
-        )
-        remedy = f"if none of your clusters needs it (InvalidAuthToken): rm {path}; otherwise set {AUTH_ENV}=token"
-        yield Finding(level="hint", text=text, remedy=remedy)
-
-
 # --- The service ------------------------------------------------------------------------------------------------------
+
+
+def _describe_release(release: str) -> str:
+    return f"coe {release}" if release else "an unknown release of coe"
 
 
 def _other_release(release: str) -> Iterator[Finding]:
     """A finding where another release of `coe` runs than is installed here."""
     if release != release_id():
-        text = f"the service still runs coe {release or '0.2.0 or earlier'}, but {release_id()} is installed here"
+        text = f"the service still runs {_describe_release(release)}, but {release_id()} is installed here"
         yield Finding(level="hint", text=text, remedy=f"to deploy it, run: {Command('up')}")
 
 
@@ -329,7 +316,7 @@ def _findings_of_service(url: str, now: Rollout, logs: str) -> Iterator[Finding]
 
 
 def _live_view(url: str) -> dict[str, Any]:
-    """Return the dashboard's data, which may be a gateway's or an older release's; empty if it needs a token."""
+    """Return the dashboard's data, which may be a gateway's; empty if it needs a token."""
     status, body = ask(f"{url}/live.json", from_head=head() != "")
     return json_object(body) if status == 200 else {}
 
@@ -497,7 +484,7 @@ def _gpu_findings(where: str, gpus: tuple[GpuReport, ...]) -> list[Finding]:
     occupied = (
         Finding(level="hint", text=f"on {where}, {text}", remedy=remedy)
         for gpu in gpus
-        for text, remedy in getattr(gpu, "occupancy", {}).items()  # a node with an older release reports none
+        for text, remedy in gpu.occupancy.items()
     )
     return list(dict.fromkeys((*found, *occupied)))
 

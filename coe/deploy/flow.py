@@ -61,7 +61,7 @@ def choose_mount(
 
     Args:
         running: The cluster's applications by name.
-        ours: Those that are earlier versions of the project.
+        ours: Those that already serve the project.
         name: The application's name.
         route_prefix: The prefix that was asked for. None takes the current one, else `/`, else one that is free.
         project: The project's name.
@@ -137,7 +137,7 @@ def deploy_and_wait(
         )
         start_times_s.update(measured_s)
 
-    if isinstance(application, Mapping) and uses_private_apis() and not _has_application_policy(name):
+    if isinstance(application, Mapping) and uses_private_apis():
         application = applications.built(application)
 
     if isinstance(application, Mapping):
@@ -149,12 +149,6 @@ def deploy_and_wait(
 
     wait(is_partial=False)
     return start_times_s
-
-
-def _has_application_policy(name: str) -> bool:
-    """Return whether an application has the autoscaling policy of release 0.4.0, which only a config file removes."""
-    entry = applications.config_entries().get(name)
-    return entry is not None and entry.autoscaling_policy is not None
 
 
 def _unused(word: str, used: Collection[str | None]) -> str:

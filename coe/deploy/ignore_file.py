@@ -2,7 +2,6 @@
 
 from __future__ import annotations
 
-from fnmatch import fnmatch
 from pathlib import Path, PurePath
 
 from pathspec import GitIgnoreSpec
@@ -22,11 +21,11 @@ class IgnoreFile:
 
     def __init__(self, folder: Path) -> None:
         path = folder / IGNORE
-        self._lines = read_text(path).splitlines() if path.is_file() else []
+        lines = read_text(path).splitlines() if path.is_file() else []
 
-        for number, line in enumerate(self._lines, start=1):
+        for number, line in enumerate(lines, start=1):
             _validate(line, number)
-        self._spec = GitIgnoreSpec.from_lines(self._lines)
+        self._spec = GitIgnoreSpec.from_lines(lines)
 
     def includes(self, path: PurePath) -> bool | None:
         """Return whether a file is included by a `!` pattern or excluded, or None if no pattern matches it."""
@@ -51,17 +50,6 @@ class IgnoreFile:
                 return pattern.include
         return False
 
-    def included_until_0_4(self, path: PurePath) -> bool | None:
-        """Return the result of `includes` in releases up to 0.4.0, which used shell patterns."""
-        for line in map(str.strip, reversed(self._lines)):
-            if not line or line.startswith("#"):
-                continue
-
-            pattern = line.removeprefix("!").strip("/")
-            if any(_matches_shell_pattern(part, pattern) for part in (path, *path.parents[:-1])):
-                return line.startswith("!")
-        return None
-
 
 def _validate(line: str, number: int) -> None:
     try:
@@ -69,7 +57,3 @@ def _validate(line: str, number: int) -> None:
     except ValueError:
         remedy = "correct or remove the line; folders are separated by /, also on Windows"
         raise InvalidInput(Problem(f"{IGNORE}: line {number}", "is not a .gitignore pattern", line, remedy)) from None
-
-
-def _matches_shell_pattern(path: PurePath, pattern: str) -> bool:
-    return fnmatch(path.as_posix(), pattern) or ("/" not in pattern and fnmatch(path.name, pattern))

@@ -168,7 +168,7 @@ def with_kept_envs(envs: Mapping[str, RuntimeEnv], running: Mapping[str, Runtime
 def _may_stay(running: str, new: str) -> bool:
     """Return whether a running package can stand in for a new one, given their digests."""
     old_parts, new_parts = _DIGEST.fullmatch(running), _DIGEST.fullmatch(new)
-    if old_parts is None or new_parts is None:  # a URI, or the digest of an earlier release
+    if old_parts is None or new_parts is None:  # such as a URI
         return running == new
 
     gains_self_check = old_parts["deployed"] == "0" != new_parts["deployed"]

@@ -16,7 +16,6 @@ from dataclasses import dataclass, replace
 from typing import Any
 
 import ray
-from ray.serve.schema import ApplicationStatus, DeploymentStatus
 
 from coe.cluster.autoscaler import read_autoscaler
 from coe.cluster.labels import NODE_TYPE_LABEL
@@ -26,7 +25,6 @@ from coe.cluster.nodes import Matching, Node, living, possible_offers, relative_
 from coe.cluster.serve_state import serve_details, statuses
 from coe.cost.catalog import bundled_catalog
 from coe.cost.machines import name_of, price_list
-from coe.deploy.build import APPLICATION
 from coe.deploy.cancellation import raise_if_cancelled
 from coe.deploy.connection import connected
 from coe.deploy.ledger_files import fetch_ledger as fetch_ledger
@@ -329,32 +327,6 @@ def _response(url: str) -> tuple[int, str]:
         return error.code, error.read(300).decode(errors="replace")
     except OSError as error:
         return 0, str(error)
-
-
-def wait_until_running(address: str, timeout_s: float, name: str = APPLICATION) -> None:
-    """Return when every deployment of the application runs.
-
-    Raises `Unavailable` with Serve's own message where the deployment failed, or with what is still missing when the
-    time is over.
-    """
-    deadline = time.monotonic() + timeout_s
-    with connected(address):
-        while True:
-            seen, application = statuses(name), _details_of(name)
-            status = "NOT_STARTED" if application is None else ApplicationStatus(application["status"]).value
-            if status == "RUNNING":
-                return
-            if application is not None and status == "DEPLOY_FAILED":
-                raise Unavailable(_why_failed(application))
-            if time.monotonic() > deadline:
-                deployments = {} if application is None else application["deployments"]
-                waiting = [
-                    f"{name}: {DeploymentStatus(d['status']).value} {d['message']}" for name, d in deployments.items()
-                ]
-                raise Unavailable(
-                    f"the service is {status} after {timeout_s:.0f} s:\n" + _last_lines("\n".join(waiting))
-                )
-            _wait_for_change(name, seen, min(DETAILS_S, deadline - time.monotonic()))
 
 
 def _why_failed(application: dict[str, Any]) -> str:

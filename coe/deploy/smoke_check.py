@@ -24,7 +24,6 @@ from coe.errors import Unavailable
 from coe.members.checks.output_changes import output_changes
 from coe.members.checks.self_check import LOW_PRECISION_TOLERANCE
 from coe.serving.replica_discovery import running_replicas
-from coe.serving.watchdog import RESTART_TIP
 from coe.types import Placement, Plan
 from coe.types.records import MAX_STARTUP_S
 from coe.types.tables import PredictionTable
@@ -93,7 +92,7 @@ def _warn_of_hang(handle: DeploymentHandle) -> None:
     """Warn of a test query without a reply, unless the model has yet to start."""
     name = handle.deployment_name
     if running_replicas(handle.app_name).get(name):
-        log.warning("%s did not answer a test query within %g s, so it may be hung. %s", name, ANSWER_S, RESTART_TIP)
+        log.warning("%s did not answer a test query within %g s, so it may be hung", name, ANSWER_S)
 
 
 @outside_event_loop
@@ -130,7 +129,7 @@ def _wait_for_calls(handle: DeploymentHandle, timeout_s: float | None = None) ->
                 response.result(timeout_s=timeout_s)
     except (TimeoutError, ray.exceptions.RayActorError):
         return False
-    except (ray.exceptions.RayError, RayServeException):  # a replica of an earlier release lacks the method
+    except RayServeException:  # Serve rejects the call, as under overload, which says nothing about a hang
         pass
     return True
 

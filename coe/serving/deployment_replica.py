@@ -97,7 +97,7 @@ class DeploymentReplica:
         name = self._target.application
         applications = serve.status().applications
 
-        # An earlier version ends first, since it may hold the only GPUs.
+        # The running version ends first, since it may hold the only GPUs.
         for other in applications:
             if other != name and other.startswith(name_prefix(self._application, self._deployment)):
                 serve.delete(other)

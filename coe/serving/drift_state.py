@@ -43,10 +43,7 @@ _MEMBER_FIELDS = {"name", "runner", "model", "weights", "options", "sha256"}
 
 
 class DriftState(ExtendedModel):
-    """A checkpoint of the audit window, the alerts and the debt, taken at `at_s`.
-
-    The states of release 0.6.0 have neither `kind` nor `version`, and are read as version 1.
-    """
+    """A checkpoint of the audit window, the alerts and the debt, taken at `at_s`."""
 
     added: ClassVar[tuple[str, ...]] = ("shift",)
     kind: Literal["drift_state"] = "drift_state"

@@ -21,7 +21,6 @@ from coe.cluster.nodes import Node, is_selected
 from coe.cluster.pending import deployment_states
 from coe.router.balancing import ROUTER
 from coe.router.preemption import Gpu, Move, competing_gaps, misleading_gaps, moves_to_fit
-from coe.serving.gpu_layout import GpuReservation as GpuReservation  # replicas of release 0.8.0 name it here
 from coe.serving.gpu_layout import Reservations, foreign_gpus, gpus_of, read_reservations
 from coe.utils.private_controller import LeavingNodes
 

@@ -35,7 +35,7 @@ from coe.serving.replica_discovery import Addressable
 from coe.serving.replica_server import PredictBatch, ReplicaServer
 from coe.serving.self_check_alerts import DEVICE
 from coe.serving.transport import Address
-from coe.serving.watchdog import RESTART_TIP, Watchdog
+from coe.serving.watchdog import Watchdog
 from coe.types import ApiPrice, Offer, Placement, Pool
 
 log = logging.getLogger("coe.member")
@@ -164,7 +164,7 @@ class MemberReplica(Addressable):
             raise RuntimeError(hang)
 
         if hang and not self._was_hung:
-            log.warning("%s. %s", hang, RESTART_TIP)
+            log.warning("%s", hang)
         self._was_hung = bool(hang)
 
     async def __del__(self) -> None:

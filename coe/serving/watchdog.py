@@ -18,7 +18,6 @@ MARGIN = 10
 """A call may take this multiple of the SLO, and of the time that the previous call suggests for its size."""
 FIRST_CALL_S = 300.0
 """The time for a call that may have to compile. It also caps what a long warm-up adds to the limit."""
-RESTART_TIP = "To replace such a replica, write `hung_calls: restart` under `service` in coe.yaml."
 
 T = TypeVar("T")
 

@@ -85,7 +85,7 @@ def test_an_unlabeled_head_of_any_size_is_the_node_that_was_added_for_the_router
     [("", 3, "c7i.large", "c7i.xlarge"), ("T4", 6, "g4dn.xlarge", "g4dn.12xlarge")],
 )
 def test_a_node_between_two_types_is_a_pod_of_the_larger_unless_the_plan_needs_the_smaller(gpu, cpus, smaller, larger):
-    """Release 0.10.0 took it for the smaller type, so its plans must still find their nodes."""
+    """A stored plan may have taken it for the smaller type, and must still find its nodes."""
     nodes = living([node("head", "L4"), node("worker", gpu, cpus=cpus)])
     offers = coe.machines([f"aws/{smaller}", f"aws/{larger}"]).offers[:2]
 

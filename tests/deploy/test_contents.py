@@ -137,7 +137,7 @@ def test_hidden_files_and_environments_are_no_part_of_a_project(project: Path, n
     ],
 )
 def test_a_file_that_a_model_reads_beside_its_code_travels(project: Path, code: str, name: str) -> None:
-    """As it did in release 0.2.0, however the code names it."""
+    """However the code names it."""
     write(project, {"shapes.py": code, name: "x"})
     assert name in map(str, contents(project, PLAN).travelling)
 

@@ -7,7 +7,6 @@ from pathlib import Path
 
 import pytest
 
-from coe.deploy.contents import contents
 from coe.deploy.ignore_file import IGNORE, IgnoreFile
 from coe.errors import InvalidInput
 
@@ -48,21 +47,6 @@ def test_random_patterns_exclude_the_same_files_as_in_git(tmp_path):
         kept = {name for name in FILES if ignore_file.includes(Path(name)) is not False}
 
         assert kept == set(kept_by_git) - {IGNORE}, lines
-
-
-def test_files_that_a_pattern_now_treats_differently_are_named(tmp_path):
-    write_files(tmp_path, "**/private.txt\n/x.md\n")
-
-    *_, included, excluded = contents(tmp_path, []).notes()
-
-    assert included.endswith("includes model/notes/x.md, model/x.md, notes/old/x.md, notes/x.md")
-    assert excluded.endswith("excludes private.txt")
-
-
-def test_unchanged_patterns_add_no_note(tmp_path):
-    write_files(tmp_path, "notes/\n*.md\n")
-
-    assert not any("0.4.0" in note for note in contents(tmp_path, []).notes())
 
 
 @pytest.mark.parametrize("encoding", ["utf-8-sig", "utf-16"])

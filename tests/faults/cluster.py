@@ -111,7 +111,7 @@ def running(setting: Setting, rate: float) -> Iterator[World]:
     from ray.serve.schema import ServeDeploySchema
 
     from coe.deploy.build import APPLICATION, serve_config
-    from coe.deploy.service import wait_until_ready, wait_until_running
+    from coe.deploy.service import wait_until_ready
 
     with tempfile.TemporaryDirectory(prefix="coe-chaos-") as name, ExitStack() as stack:
         folder, port = Path(name), local_cluster.free_port()
@@ -129,7 +129,6 @@ def running(setting: Setting, rate: float) -> Iterator[World]:
                 client.deploy_apps(ServeDeploySchema.model_validate(config))
 
             deploy(serve_config(found, ledger_dir=str(folder / "ledger"), port=port))
-            wait_until_running(state.address, 240)
             wait_until_ready(APPLICATION, f"http://127.0.0.1:{port}")
             if link is not None:
                 _check_far(link)
@@ -143,7 +142,7 @@ def running(setting: Setting, rate: float) -> Iterator[World]:
                 folder,
                 port,
                 deploy,
-                lambda: wait_until_running(state.address, 240),
+                lambda: wait_until_ready(APPLICATION, ""),
                 link,
                 Target(
                     name=setting.name,

@@ -105,11 +105,13 @@ def _do_harm(member: str, harm: str, seconds: float) -> Fault:
 
 def _change_threshold(world: World) -> None:
     """Two votes of three instead of three, without a restart."""
-    from coe.deploy.build import live_config, serve_config
+    from coe.deploy.build import serve_config
+    from tests.support.config_case import with_router_plan
 
     eager = _eager(world.plan)
     world.target.served.append(Served(eager, world.table))
-    world.deploy(live_config(eager, serve_config(world.plan, ledger_dir=str(world.folder / "ledger"), port=world.port)))
+    deployed = serve_config(world.plan, ledger_dir=str(world.folder / "ledger"), port=world.port)
+    world.deploy(with_router_plan(deployed, eager))
     world.settle()
 
 

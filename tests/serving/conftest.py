@@ -17,9 +17,9 @@ import pytest
 from coe.deploy import local_cluster
 from coe.deploy.applications import start_serve
 from coe.deploy.build import APPLICATION, grpc_options
-from coe.deploy.connection import connect
+from coe.deploy.connection import connect, connected
 from coe.deploy.local_cluster import ClusterState, free_port
-from coe.deploy.service import wait_until_running
+from coe.deploy.service import wait_until_ready
 from coe.types import Fleet, FleetNode, Offer
 from coe.utils.private_api import stop_long_polls
 
@@ -135,7 +135,8 @@ def deployed(ports: ServePorts) -> Deployed:
         checked = ServeDeploySchema.model_validate(config)
         _get_global_client().deploy_apps(checked)
         try:
-            wait_until_running(ports.address, 90)
+            with connected(ports.address):
+                wait_until_ready(APPLICATION, "")
             yield
         finally:
             serve.delete(APPLICATION)

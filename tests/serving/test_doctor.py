@@ -152,8 +152,8 @@ def test_in_a_projects_folder_it_looks_at_the_running_service(
     assert run(["doctor"]) == 0
     printed = capsys.readouterr().out
     for line in (
-        "service   http://127.0.0.1:8000, 1 of 2 models are ready, waiting for large; deployed by coe 0.2.0 or earlier",
-        f"hint      the service still runs coe 0.2.0 or earlier, but {release_id()} is installed here; to deploy it",
+        "service   http://127.0.0.1:8000, 1 of 2 models are ready, waiting for large; deployed by an unknown",
+        f"hint      the service still runs an unknown release of coe, but {release_id()} is installed here;",
         "problem   large is missing replicas; check Ray's logs, fix the cause, then run: coe up",
         "problem   http://127.0.0.1:8000 is not ready: tier 1 needs 1 of 1 models; down: large; check",
         "problem   Likely cause: calls failed. Next: coe doctor; for details, check",
@@ -182,19 +182,6 @@ def test_the_next_limit_is_told_and_a_load_near_it_is_a_finding(tmp_path: Path) 
         assert len(found) == count
     assert "90% of the load at which" in found[0].text
     assert "all 5 connections" in found[0].text
-
-
-def test_a_token_that_was_left_for_all_clusters_is_named(tmp_path: Path, monkeypatch: pytest.MonkeyPatch) -> None:
-    monkeypatch.setenv("HOME", str(tmp_path))
-    monkeypatch.delenv("RAY_AUTH_MODE", raising=False)
-    assert list(doctor._left_token("2.60.0")) == []
-    token = tmp_path / ".ray/auth_token"
-    token.parent.mkdir()
-    token.write_text("b" * 64)
-    (hint,) = doctor._left_token("2.60.0")
-    assert f"rm {token}" in hint.remedy
-    assert token.exists()
-    assert list(doctor._left_token("2.61.0")) == [], "there every cluster wants one"
 
 
 def test_missing_extras_are_hints(tmp_path: Path, monkeypatch: pytest.MonkeyPatch) -> None:

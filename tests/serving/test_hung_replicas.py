@@ -1,4 +1,4 @@
-"""A call that lasts until the test releases it, with and without `defaults: 2`. The model reports its process."""
+"""A call that lasts until the test releases it, with each value of `hung_calls`. The model reports its process."""
 
 import subprocess
 import sys
@@ -46,9 +46,9 @@ class Service:
             "machines": ["aws/c7i.large"],
             "timings": {"only": {"core": {1: "2 ms"}}},
             "promise": {"accuracy": "within 2% of only", "p99": "1 s", "load": "1/s"},
-            "service": {"port": self.port},
+            "service": {"port": self.port, **keys},
         }
-        (self.folder / "coe.yaml").write_text(yaml.safe_dump(project | keys))
+        (self.folder / "coe.yaml").write_text(yaml.safe_dump(project))
 
     def run(self, *words):
         command = [Path(sys.executable).with_name("coe"), *words]
@@ -78,31 +78,31 @@ def service(request, tmp_path):
         service.run("down")
 
 
-@pytest.mark.parametrize("service", [{}], indirect=True, ids=["defaults 1"])
+@pytest.mark.parametrize("service", [{"hung_calls": "warn"}], indirect=True, ids=["warn"])
 def test_slow_one_time_work_gets_a_warning_and_keeps_its_replica(service):
     replica = service.hang()
 
     # The test query waits for a minute, which is twice the watchdog's limit.
-    assert "hung_calls: restart" in service.run("up", "--local")
+    assert "so it may be hung" in service.run("up", "--local")
 
     (service.signals / "release").touch()
     wait_until(service.answers)
     assert replica.is_running()
 
 
-@pytest.mark.parametrize("service", [{}], indirect=True, ids=["defaults 1"])
-def test_the_key_that_the_warning_proposes_ends_a_hang(service):
+@pytest.mark.parametrize("service", [{"hung_calls": "warn"}], indirect=True, ids=["warn"])
+def test_a_change_to_restart_ends_a_hang(service):
     replica = service.hang()
 
     path = service.folder / "coe.yaml"
-    path.write_text(path.read_text().replace("service:\n", "service:\n  hung_calls: restart\n"))
+    path.write_text(path.read_text().replace("hung_calls: warn", "hung_calls: restart"))
     service.run("up", "--local")
 
     wait_until(service.answers)
     wait_until(lambda: not replica.is_running())
 
 
-@pytest.mark.parametrize("service", [{"defaults": 2}], indirect=True, ids=["defaults 2"])
+@pytest.mark.parametrize("service", [{}], indirect=True, ids=["default"])
 def test_a_deployment_waits_until_a_hung_replica_is_replaced(service):
     replica = service.hang()
 

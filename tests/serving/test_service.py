@@ -22,8 +22,8 @@ from tritonclient.utils import InferenceServerException
 from coe.cascade.evaluate import route
 from coe.cluster.labels import NODE_TYPE_LABEL
 from coe.data.dataset import DataSet
-from coe.deploy.build import live_config, serve_config
-from coe.deploy.service import wait_until_running
+from coe.deploy.build import APPLICATION, serve_config
+from coe.deploy.service import wait_until_ready
 from coe.ledger import read_ledger
 from coe.project.classifiers.serve.load_test import drive
 from coe.report.live.view import LiveView
@@ -37,6 +37,7 @@ from coe.types.tables import PredictionTable
 from tests.serving.conftest import Deployed, ServePorts
 from tests.serving.service_case import Live, settled, table_plan
 from tests.support import factories
+from tests.support.config_case import with_router_plan
 
 pytestmark = pytest.mark.serving
 
@@ -285,10 +286,10 @@ def test_the_plan_changes_live(live: Live, ray_session: str) -> None:
     asking = threading.Thread(target=keep_asking)
     asking.start()
     try:
-        for plan_now, config in ((eager, live_config(eager, deployed)), (live.plan, deployed)):
+        for plan_now, config in ((eager, with_router_plan(deployed, eager)), (live.plan, deployed)):
             _get_global_client().deploy_apps(ServeDeploySchema.model_validate(config))
             wait_for_plan(live, plan_now)
-            wait_until_running(ray_session, 90)
+            wait_until_ready(APPLICATION, "")
             routing = route(plan_now.cascade, live.table)
             for start in range(0, 480, 40):
                 items = [{"id": f"{plan_now.name}-{row}", "input": [row]} for row in range(start, start + 40)]

@@ -113,11 +113,6 @@ def _image_notes(plan: AnyPlan, setup: ClusterSetup) -> Iterator[str]:
 
     if setup.built_image == own_image(plan, setup):
         yield "the image contains the models, so change the tag in service.image whenever they change"
-    if setup.kubernetes.restricted is None:
-        yield (
-            "a namespace with Pod Security `restricted` rejects these pods; unless your image must run as root, "
-            "set `service: {kubernetes: {restricted: true}}`"
-        )
 
     held = [*filter(None, [plan.python_path])]
     held += [f"{FOLDER}/{name}" for name in gate_files(plan)] if setup.image is not None else []
