@@ -43,7 +43,6 @@ from coe.storage.migrations.project_file import (
     FILE_VERSION,
     migrate_kept_file,
     migrate_users_file,
-    with_recorded_defaults,
 )
 from coe.storage.parsing import LineNumbers
 from coe.storage.validation import validate
@@ -542,11 +541,7 @@ def parse_settings(path: Path, keys: dict[str, Any], line_numbers: LineNumbers) 
     """Return the settings that a file's keys stand for. The path and the line numbers are for errors."""
     keys = migrate_users_file(path, keys, line_numbers)
     written = validate(path, keys, line_numbers, ProjectFile)
-
-    keys = without_repeated_defaults(keys, written)
-    if not written.routes:
-        keys["models"] = with_recorded_defaults(keys)["models"]
-    return validate(path, keys, line_numbers, ProjectFile)
+    return validate(path, without_repeated_defaults(keys, written), line_numbers, ProjectFile)
 
 
 def read_project(folder: Path) -> ProjectFile:

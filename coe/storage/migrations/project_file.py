@@ -75,7 +75,7 @@ def equivalent_spellings(written: Keys, deciding: Keys) -> list[Keys]:
         written: The migrated keys. Without `defaults: 2`, those that repeat their default counted.
         deciding: Those that do not. With the line, some defaults counted as written.
     """
-    spellings = [written, with_recorded_defaults(deciding)]
+    spellings = [written, _with_recorded_defaults(deciding)]
     if _autoscales(written) and "max_replicas" not in _section(written, "service", "scaling"):
         spellings.append(_with_value(written, ("service", "scaling", "max_replicas"), None))
     return spellings
@@ -99,7 +99,7 @@ def migrate_digests(recorded: Digests, current: Digests, equivalent: Sequence[Di
     return migrated
 
 
-def with_recorded_defaults(keys: Keys) -> dict[str, Any]:
+def _with_recorded_defaults(keys: Keys) -> dict[str, Any]:
     """Return a classifier's keys with the defaults that a deployment record of `defaults: 2` took for written."""
     defaults: dict[KeyPath, object] = {("preprocessing",): "fast"}
     if keys.get("promise"):
