@@ -35,23 +35,21 @@ Targets = dict[str, float]
 """The target utilization of each model that may exceed the default."""
 
 
-def obstacle(request: PlanRequest, observations: Observations | None) -> str:
-    """Return the reason why a request keeps the default target, whatever its plan; otherwise an empty string."""
+def may_raise_target(request: PlanRequest, observations: Observations | None) -> bool:
+    """Return whether the measurements may replace a request's default target, whatever its plan."""
     scaling = request.scaling
-    if scaling is not None and (scaling.policy != "reach" or scaling.target_utilization is not None):
-        return "`service.scaling` has a target of its own"
-    if has_target_from_trace(request):
-        return "the recorded load determines the target"
-    if any(pin.replicas for pin in request.pins):
-        return "`placement` fixes the number of replicas"
+    has_own_target = scaling is not None and (scaling.policy != "reach" or scaling.target_utilization is not None)
+    if has_own_target or has_target_from_trace(request) or any(pin.replicas for pin in request.pins):
+        return False
+
+    # The capacity of links and of the user's own deployments is not measured closely enough.
     if request.workload.sites is not None or any(price.servers for price in request.prices.apis):
-        return "the capacity of links and of your own deployments is not measured closely enough"
+        return False
+
+    # The service must have shown a whole daily cycle, whose bursts leave room for a higher target.
     if observations is None or not observations.observed_rows:
-        return "the service has yet to show a whole daily cycle, with its peak within the planned load"
-    if _max_utilization(0.0, request, observations) <= request.workload.target_utilisation:
-        of_hour = " of their hour" if scaling else ""
-        return f"bursts have reached {_burst_factor(request, observations):.1f} times the planned load{of_hour}"
-    return ""
+        return False
+    return _max_utilization(0.0, request, observations) > request.workload.target_utilisation
 
 
 def automatic_targets(request: PlanRequest, observations: Observations | None) -> Targets:
@@ -59,7 +57,7 @@ def automatic_targets(request: PlanRequest, observations: Observations | None) -
 
     Each model starts at the target for its best-measured device. Targets fall until the resulting plan is safe.
     """
-    if observations is None or obstacle(request, observations):
+    if observations is None or not may_raise_target(request, observations):
         return {}
 
     by_error = sorted(_own_timings(observations), key=lambda timing: -timing.error)

@@ -56,10 +56,6 @@ RECORD = "student.json"
 GENERATION = max(recipe.generation for recipe in RECIPES)
 
 
-class TransientFailure(str):
-    """The note on a student that the machine has failed to train for a live sample, but may train later."""
-
-
 class StudentRecord(FrozenModel):
     """The training record of a student, stored beside its files."""
 
@@ -160,7 +156,7 @@ def load_or_train_students(
         students_folder: The folder for the students, relative to the project.
 
     Raises:
-        Unavailable: scikit-learn is not installed.
+        Unavailable: scikit-learn is not installed, or the machine has failed to train a student for a live sample.
     """
     for recipe in recipes:
         name = STUDENT + recipe.name
@@ -178,14 +174,19 @@ def load_or_train_students(
             try:
                 record = _train_and_replace(recipe, data, fingerprint, data.folder / folder)
             except Exception as error:
-                # Any library may fail, as may the reference on synthetic rows. The other students may still do.
-                is_draft = students_folder == DRAFT_STUDENTS
-                is_transient = is_draft and _is_transient(error, recipe, data.folder / STUDENTS)
-                if not (is_transient or isinstance(error, CoeError)):
-                    log.warning("training %s failed", name, exc_info=error)
-
                 note = f"{name} was not trained ({type(error).__name__}): {' '.join(str(error).split())[:300]}"
-                yield TransientFailure(note) if is_transient else note
+
+                # No test may spend live queries on a cascade that lacks a student only for now.
+                if students_folder == DRAFT_STUDENTS and _is_transient(error, recipe, data.folder / STUDENTS):
+                    raise Unavailable(
+                        f"{note}\nNo queries or error budget were spent. Fix this and repeat the command, or list only "
+                        "other recipes under `students` in coe.yaml"
+                    ) from error
+
+                # Any library may fail, as may the reference on synthetic rows. The other students may still do.
+                if not isinstance(error, CoeError):
+                    log.warning("training %s failed", name, exc_info=error)
+                yield note
                 continue
             finally:
                 progress(f"training {name}", 1, 1)

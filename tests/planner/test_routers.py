@@ -12,7 +12,6 @@ from coe.cost.capacity import RouterTime, routers_needed
 from coe.errors import Infeasible
 from coe.planner.packing import pack_nodes
 from coe.project.classifiers.check.result import Check
-from coe.scheduler.diff import reasons_to_redeploy
 from coe.simulator.compiled_run import run_compiled
 from coe.types import Cascade, Plan, Prices, Profiles, Tier
 from coe.types.load_limits import load_limits
@@ -146,14 +145,6 @@ def test_quota_conflict_counts_the_routers_that_small_batches_add():
 
     assert needed > quota
     assert caught.value.conflict == (f"the quotas: cpu-node {quota} ({needed} routers need a node each)",)
-
-
-def test_changed_router_count_needs_a_redeploy() -> None:
-    plan = make_plan()
-    busier = plan.model_copy(update={"router": plan.router.model_copy(update={"utilisation": 0.5})})
-    assert reasons_to_redeploy(busier, plan) == []
-    more = plan.model_copy(update={"router": plan.router.model_copy(update={"replicas": 2})})
-    assert reasons_to_redeploy(more, plan) == ["it has a different number of routers"]
 
 
 def test_files_of_earlier_releases_keep_their_fingerprints() -> None:

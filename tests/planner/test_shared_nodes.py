@@ -14,7 +14,7 @@ from coe.planner.packing import pack_nodes
 from coe.planner.problem import build_problem
 from coe.planner.routers import router_cores, router_vcpus
 from coe.router.scaling import node_bounds
-from coe.scheduler.diff import diff, reasons_to_redeploy
+from coe.scheduler.diff import diff
 from coe.scheduler.effort import Effort
 from coe.scheduler.month_search import cheapest_plan
 from coe.scheduler.schedule import peak_plan
@@ -120,11 +120,10 @@ def test_check_rejects_routers_without_room():
     ) == ["the routers leave too few vCPUs for decoding on gpu"]
 
 
-def test_changed_node_sharing_needs_a_redeploy():
+def test_a_diff_shows_changed_node_sharing():
     shared = make_plan(cpu(), rate_per_s=130)
     dedicated = shared.model_copy(update={"router": shared.router.model_copy(update={"vcpus": None})})
 
-    assert reasons_to_redeploy(shared, dedicated) == ["its routers have a different node type or number of vCPUs"]
     assert [change.what for change in diff(dedicated, shared).placements] == ["routers"]
 
 

@@ -61,6 +61,5 @@ def test_floor_absorbs_the_burst_after_a_dip_unless_the_user_set_one(tmp_path):
     assert max(month.headroom.late, month.single_headroom.late) <= 0.01
     assert replica_bounds(plan, plan.placements[-1], month.scaling).minimum > 1
 
-    # With `defaults: 2`, this value equals an omitted key.
-    plan = open_project(tmp_path, "load.csv", defaults=1, service={"scaling": {"min_replicas": 1}}).plan()
-    assert {placement.min_replicas for placement in plan.placements} == {1}
+    plan = open_project(tmp_path, "load.csv", service={"scaling": {"min_replicas": 2}}).plan()
+    assert {placement.min_replicas for placement in plan.placements} == {2}

@@ -18,6 +18,7 @@ from coe.project.on_cluster import remember
 from coe.project.opening import kind_of
 from coe.report.money import monthly
 from coe.report.sums.totals import Totals
+from coe.scheduler.automatic_target import AUTOMATIC_TARGET
 from coe.scheduler.corrections import scaled_profile
 from coe.scheduler.evidence import ServedTraffic
 from coe.types import Profiles
@@ -61,31 +62,31 @@ def test_the_automatic_target_follows_the_evidence(tmp_path, serve):
     project = write_project(tmp_path, scores(4000), GUARANTEE, "placement: {large: {share: 1}}\n")
     first = project.plan()
     serve(project, first, hours=23)
-    assert not note_of(project.check(), "automatic_target")
+    assert project.check().plan.nodes == first.nodes
 
     serve(project, first, hours=24)
-    check = project.check()
-    assert check.plan.nodes == first.nodes, "an existing project keeps 60%"
-
-    project = edit(tmp_path, "p99:", "target_utilization: auto, p99:")
     automatic = project.check()
     month = monthly(automatic.plan)
-    assert f"${month.usd:,.0f} a month instead of" in note_of(check, "automatic_target")
+    assert month.usd < monthly(first).usd
     assert re.fullmatch(r"the target utilization is 82% for large.* \(planned: 60%\)", *automatic.plan_change.reasons)
     assert month.single_usd < monthly(first).single_usd, "the baseline gets the same target"
 
     serve(project, first, hours=24, burst_per_s=1.98 * first.workload.rate_per_s)
-    assert "bursts have reached 2.0 times the planned load" in note_of(project.check(), "awaiting_evidence")
+    assert AUTOMATIC_TARGET not in project.check().plan.inputs
 
     serve(project, first, hours=24, load=1.3)
     overloaded = project.check()
     assert overloaded.plan.nodes == first.nodes
-    assert "stays at 60%" in note_of(overloaded, "awaiting_evidence")
+    assert AUTOMATIC_TARGET in automatic.plan.inputs.keys() - overloaded.plan.inputs.keys()
+
+    project = edit(tmp_path, "p99:", "target_utilization: 60%, p99:")
+    serve(project, first, hours=24)
+    assert project.check().plan.nodes == first.nodes, "a written target stays"
 
 
 def test_an_autoscaled_service_gets_the_automatic_target(tmp_path, serve):
-    write_project(tmp_path, scores(4000), GUARANTEE, "service: {scaling: true}\nplacement: {large: {share: 1}}\n")
-    project = edit(tmp_path, "p99:", "target_utilization: auto, p99:")
+    settings = "service: {scaling: true}\nplacement: {large: {share: 1}}\n"
+    project = write_project(tmp_path, scores(4000), GUARANTEE, settings)
     first = project.plan()
     serve(project, first, hours=24)
     month = monthly(project.check().plan)

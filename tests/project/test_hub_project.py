@@ -203,7 +203,7 @@ def test_init_leaves_float16_out_for_a_model_that_was_trained_in_bfloat16(tmp_pa
     assert "float16" not in proposal(tmp_path)
 
 
-def test_only_pipelined_models_may_share_a_replica_and_their_predictions_stay(tmp_path: Path) -> None:
+def test_only_pipelined_models_may_share_a_replica_and_their_predictions_stay(tmp_path: Path, monkeypatch) -> None:
     labelled(tmp_path)
     file = (
         "models: {first: m, second: m, large: m}\ndata: data.csv\nmachines: [aws/g4dn.xlarge]\n"
@@ -212,10 +212,11 @@ def test_only_pipelined_models_may_share_a_replica_and_their_predictions_stay(tm
         "promise: {accuracy: within 5% of large, p99: 1 s, load: 5/s}\n"
     )
     (tmp_path / "coe.yaml").write_text(file)
-    with pytest.raises(InvalidInput, match="a preprocessing step in common"):
-        Project(tmp_path).plan()
+    with monkeypatch.context() as patch:
+        patch.setattr("coe.project.classifiers.stages.inputs._with_pipelined_tokenization", lambda member: member)
+        with pytest.raises(InvalidInput, match="a preprocessing step in common"):
+            Project(tmp_path).plan()
 
-    (tmp_path / "coe.yaml").write_text(f"{file}tokenization: pipelined\n")
     told: list[str] = []
     plan = Project(tmp_path, lambda step, *_: told.append(step)).plan()
 

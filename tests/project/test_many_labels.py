@@ -73,6 +73,14 @@ def project(folder, guarantee, more="", count=1000):
     return coe.open(folder)
 
 
+@pytest.fixture(params=["compact", "with-listed-sets"])
+def class_layout(request, monkeypatch):
+    """Cover both layouts that a plan may have: that of a kept release can also list the data's sets."""
+    if request.param == "with-listed-sets":
+        listed = checksum_classes(LABELS, names(tagged(1000)[:, 9:]))
+        monkeypatch.setattr(multi_label, "checksum_classes", lambda _labels: listed)
+
+
 def are_equal(tags, first, second):
     return (indicators(tags[:, 3 * first :][:, :3]) == indicators(tags[:, 3 * second :][:, :3])).all(axis=1)
 
@@ -85,14 +93,12 @@ def test_sets_that_differ_in_up_to_three_labels_have_different_checksums():
 
 
 @pytest.mark.parametrize(("guarantee", "truth"), [("accuracy: within 10% of large", 3), ("differs: 10% from large", 2)])
-@pytest.mark.parametrize("is_compact", [False, True])
-def test_large_sets_are_answered_early_and_compared_exactly(tmp_path, guarantee, truth, is_compact):
-    opened = project(tmp_path, guarantee, f"compact_sets: {is_compact}\n")
+def test_large_sets_are_answered_early_and_compared_exactly(tmp_path, guarantee, truth):
+    opened = project(tmp_path, guarantee)
     table = opened.predictions()
     tags = tagged(1000)
 
-    assert (table.probs.shape[2] < 4 * len(LABELS)) == is_compact
-    assert ("`compact_sets: true`" in " ".join(opened.stages.inputs.notes())) != is_compact
+    assert table.probs.shape[2] < 4 * len(LABELS)
     assert opened.check().plan.stats.calls.get("large", 0) < 0.1
     for model in range(3):
         assert list(table.answers[:, model] == table.labels) == list(are_equal(tags, model, truth))
@@ -104,7 +110,7 @@ def test_large_sets_are_answered_early_and_compared_exactly(tmp_path, guarantee,
 
 @pytest.mark.parametrize("mode", ["audits", "shadow"])
 def test_the_router_and_its_audits_tell_sets_with_one_checksum_apart(tmp_path, mode):
-    keys = f"{AGREE}compact_sets: true\nmonitoring: {mode}\nservice: {{audits: {{share: 1, usd_per_hour: 100}}}}\n"
+    keys = f"{AGREE}monitoring: {mode}\nservice: {{audits: {{share: 1, usd_per_hour: 100}}}}\n"
     service = start(project(tmp_path, "differs: 10% from large", keys))
     tags = tagged(300, seed=1)
     service.send(tags[:, :9])
@@ -137,41 +143,39 @@ def test_a_scored_table_has_the_sets_of_the_answering_models(tmp_path):
     assert list(pd.read_csv(tmp_path / "scored.csv").answer) == names(expected)
 
 
-@pytest.mark.parametrize("is_compact", [False, True])
-def test_predict_names_the_sets_of_the_answering_models(tmp_path, is_compact):
-    opened = project(tmp_path, "accuracy: within 10% of large", f"{AGREE}compact_sets: {is_compact}\n")
+@pytest.mark.usefixtures("class_layout")
+def test_predict_names_the_sets_of_the_answering_models(tmp_path):
+    opened = project(tmp_path, "accuracy: within 10% of large", AGREE)
     tags = tagged(300, seed=1)
 
     expected = np.where(are_equal(tags, 0, 1)[:, None], tags[:, :3], tags[:, 6:9])
     assert opened.predict(tags[:, :9]).tolist() == names(expected)
 
 
-def test_a_project_of_an_earlier_release_keeps_its_classes_until_told_otherwise(tmp_path, monkeypatch):
-    with monkeypatch.context() as earlier_release:
-        earlier_release.setattr(multi_label, "needs_checksums", lambda _count: False)
-        before = project(tmp_path, "differs: 10% from large").predictions()
+def test_stored_predictions_with_other_classes_are_replaced(tmp_path, monkeypatch):
+    with monkeypatch.context() as patch:
+        patch.setattr(multi_label, "needs_checksums", lambda _count: False)
+        assert project(tmp_path, "differs: 10% from large").predictions().classes[-1] == OTHER_SET
 
-    upgraded = coe.open(tmp_path)
-    assert before.classes[-1] == OTHER_SET
-    assert upgraded.predictions().fingerprint() == before.fingerprint()
-    assert "delete .coe/predictions.npz" in " ".join(upgraded.stages.inputs.notes())
+    reopened = coe.open(tmp_path)
+    assert reopened.predictions().classes == checksum_classes(LABELS)
+    assert "large" not in reopened.plan().cascade.tiers[0].members
 
-    (tmp_path / ".coe/predictions.npz").unlink()
-    assert "large" not in coe.open(tmp_path).plan().cascade.tiers[0].members
 
-    classes = coe.open(tmp_path).pool.classes
-    sets = indicators(np.vstack([tagged(50), tagged(50, seed=1)])[:, 9:])
-    replied = [class_index(answer, classes) for answer in label_sets(classes).classes_of(sets)]
-    assert replied == list(label_sets(before.classes).classes_of(sets))
+def test_clients_get_one_class_index_for_all_unlisted_sets():
+    checksums = SETS.classes_of(indicators(tagged(50)[:, 9:]))
+
+    assert len(set(checksums)) > 1
+    assert {class_index(answer, checksum_classes(LABELS)) for answer in checksums} == {SETS.other}
 
 
 def test_the_best_model_can_be_the_reference(tmp_path):
     assert project(tmp_path, "accuracy: within 10% of best").pool.classes == checksum_classes(LABELS)
 
 
-@pytest.mark.parametrize("is_compact", [False, True])
-def test_a_report_counts_the_recall_of_each_label_in_large_sets(tmp_path, is_compact):
-    opened = project(tmp_path, "accuracy: within 10% of large", f"{AGREE}compact_sets: {is_compact}\n")
+@pytest.mark.usefixtures("class_layout")
+def test_a_report_counts_the_recall_of_each_label_in_large_sets(tmp_path):
+    opened = project(tmp_path, "accuracy: within 10% of large", AGREE)
     table = opened.predictions()
     ledger = AnswerColumns(tiers=2, rows=rows_of(table))
     for row in reversed(range(600)):

@@ -78,15 +78,15 @@ def serve(project: coe.Project, queries: int):
     return run_routers(project.plan(), project.profiles(), drifted(project), arrival_s, audits=project.audits())
 
 
-def test_one_cheap_model_is_audited_only_on_request_and_at_the_stated_price(tmp_path: Path) -> None:
-    project = open_project(tmp_path, ONE_MODEL)
+def test_one_cheap_model_is_audited_by_default_and_at_the_stated_price(tmp_path: Path) -> None:
+    project = open_project(tmp_path, f"{ONE_MODEL}monitoring: null\n")
     before = project.check()
     assert before.plan.cascade.members == ("small",)
     assert NOT_MONITORED in before.details()
-    assert "Tip: `defaults: 2`" in str(before)
+    assert "To detect drift, remove `monitoring: null`." in str(before)
     assert NOT_MONITORED in " ".join(summarise(before.plan, serve(project, 10).records).notes)
 
-    project = open_project(tmp_path, f"{ONE_MODEL}monitoring: audits\n")
+    project = open_project(tmp_path, ONE_MODEL)
     plan = project.plan()
     assert plan.cascade.unmonitored == before.plan.cascade
     assert plan.audit_tier_usd_per_month == pytest.approx(coe.monthly(plan).usd - coe.monthly(before.plan).usd)
@@ -98,7 +98,7 @@ def test_one_cheap_model_is_audited_only_on_request_and_at_the_stated_price(tmp_
 
 
 def test_a_plan_of_one_cheap_model_has_a_shift_alert_and_the_reference_alone_has_none(tmp_path: Path) -> None:
-    check = open_project(tmp_path, ONE_MODEL).check()
+    check = open_project(tmp_path, f"{ONE_MODEL}monitoring: null\n").check()
     assert {entry.kind for entry in check.plan.answer_profile.shares} == {"class", "confidence"}
     assert "A shift in traffic raises an alert." in check.details()
     assert open_project(tmp_path, "cascade: [large]\n").plan().answer_profile is None
@@ -139,7 +139,7 @@ def open_without_labels(folder: Path, settings: str = "") -> coe.Project:
     return coe.open(folder)
 
 
-def test_one_cheap_model_keeps_the_default_audits_if_they_cost_nothing(tmp_path: Path) -> None:
+def test_a_searched_single_model_is_audited_and_can_be_pasted(tmp_path: Path) -> None:
     unaudited = open_without_labels(tmp_path, "service: {audits: null}\n").plan()
     assert unaudited.cascade.members == ("small",)
 
@@ -154,18 +154,12 @@ def test_one_cheap_model_keeps_the_default_audits_if_they_cost_nothing(tmp_path:
     assert pasted.audits() == project.audits()
 
 
-@pytest.mark.parametrize(
-    "settings",
-    [
-        pytest.param("placement: {large: {machine: aws/c7i.large, replicas: 4, share: 1}}\n", id="further-nodes"),
-        pytest.param("service: {scaling: {min_replicas: 0}}\n", id="scales-to-zero"),
-        pytest.param(ONE_MODEL, id="written"),
-    ],
-)
-def test_one_cheap_model_gets_no_default_audits_otherwise(tmp_path: Path, settings: str) -> None:
-    project = open_without_labels(tmp_path, settings)
+@pytest.mark.parametrize("cascade", ["", GATED], ids=["one-model", "gated"])
+@pytest.mark.parametrize("settings", ["monitoring: null\n", "service: {audits: null}\n"])
+def test_audits_can_be_turned_off_without_labels(tmp_path: Path, cascade: str, settings: str) -> None:
+    project = open_without_labels(tmp_path, cascade + settings)
 
-    assert project.plan().cascade.members == ("small",)
+    assert not project.plan().cascade.has_audit_tier
     assert project.audits() is None
 
 

@@ -1,6 +1,5 @@
 """Projects with photos of any size: `coe init`, opting in to fast preprocessing, and the notes of `coe check`."""
 
-import re
 from pathlib import Path
 
 import numpy as np
@@ -11,16 +10,12 @@ from onnx import TensorProto, helper, numpy_helper
 from PIL import Image
 
 import coe
-from coe.cost.estimate import CoreTimes
 from coe.deploy.node_groups import extras
 from coe.members.base import make_runner
 from coe.members.code import fingerprint
 from coe.members.runners import function_runner
-from coe.profiling.fast_preprocessing import ModeTimes, time_modes, with_fast_steps
 from coe.project.classifiers.check import image_notes
-from coe.project.classifiers.stages import timings
 from coe.project.proposal import proposal
-from coe.report.money import monthly
 
 pytestmark = pytest.mark.slow
 
@@ -61,13 +56,13 @@ def open_project(net, **keys):
     return coe.open(".")
 
 
-def test_opting_in_changes_the_fingerprint_but_not_the_splits():
+def test_the_preprocessing_changes_the_fingerprint_but_not_the_splits():
     write_photos(widths=1)
     write_graph()
     entry = {"onnx": "net.onnx", "resize": 32}
-    standard = open_project(entry)
+    standard = open_project(entry, preprocessing="standard")
     before = standard.predictions()
-    fast = open_project(entry, preprocessing="fast")
+    fast = open_project(entry)
 
     assert standard.pool.is_picture
     assert "preprocessing" not in standard.pool.model_dump_json()
@@ -76,39 +71,13 @@ def test_opting_in_changes_the_fingerprint_but_not_the_splits():
     assert np.array_equal(fast.predictions().answers[:, 0], before.labels)
 
 
-def test_check_prices_fast_preprocessing_as_it_is_planned_after_opting_in(monkeypatch):
-    def core_times(member, _pool, folder, *_, **__):
-        step_s = 0.02 if member.preprocessing == "fast" else 0.09
-        item_s = step_s + 0.01
-        shares = {"step_shares": {"steps": step_s / item_s}, "host_share": step_s / item_s}
-        rest = {"memory_gib": 0.1, "load_s": 1, "uses_gpu": True, "machine": "CPU", "code": fingerprint(member, folder)}
-        return CoreTimes(member=member.name, seconds={1: item_s, 4: 4 * item_s}, **shares, **rest)
-
-    monkeypatch.setattr(timings, "core_times", core_times)
-    monkeypatch.setattr(timings, "may_gain_from_threads", lambda _: False)
-    monkeypatch.setattr(image_notes, "time_modes", lambda *_: ModeTimes(0.009, {"steps": 0.002}))
+def test_a_graph_of_photos_needs_its_packages_and_a_confirmed_size():
     write_photos()
     write_graph()
-    promise = PROMISE | {"load": "50/s"}
+    check = open_project("net.onnx", timings={"net": {"core": {1: "1 ms"}}}).check()
 
-    text = open_project("net.onnx", promise=promise).check().details()
-    fast = open_project("net.onnx", promise=promise, preprocessing="fast").check()
-
-    estimate = re.search(r"`preprocessing: fast` .* for an estimated \$([\d,]+)", text)[1]
-    assert estimate == f"{monthly(fast.plan).usd:,.0f}"
-    assert "`preprocessing: fast`" not in str(fast)
-    assert extras(fast.plan) == ["images", "onnx"]
-    assert "confirm it with `resize: [28, 28]` in its entry, or add `resize: 32`" in text
-
-
-def test_faster_steps_leave_the_networks_time_unchanged():
-    rest = {"memory_gib": 0, "load_s": 0, "uses_gpu": True, "machine": "CPU", "code": "", "host_item_s": 10}
-    times = CoreTimes(member="m", seconds={1: 10}, step_shares={"all": 0.4}, host_share=0.5, network_share=0.5, **rest)
-
-    fast = with_fast_steps(times, ModeTimes(8, {"decode": 3, "resize": 1}))
-
-    assert (fast.seconds[1], fast.network_share, fast.host_item_s) == pytest.approx((8, 5 / 8, 6))
-    assert fast.step_shares == pytest.approx({"decode": 1.5 / 8, "resize": 0.5 / 8})
+    assert extras(check.plan) == ["images", "onnx"]
+    assert "confirm it with `resize: [28, 28]` in its entry, or add `resize: 32`" in check.details()
 
 
 def test_a_function_gets_bounded_calls_and_an_oversized_file_is_reported(monkeypatch):
@@ -127,14 +96,13 @@ def test_a_function_gets_bounded_calls_and_an_oversized_file_is_reported(monkeyp
     expected = np.eye(2)[project.data.y] * (project.data.items != "dark/strip.png")[:, None]
     assert np.array_equal(runner.predict(project.data.x), expected)
     assert "1 of the images cannot be decoded and get no answer, such as 'dark/strip.png'" in str(project.check())
-    assert time_modes(project.pool.members[0], project.pool, Path(), project.data.x).fast_s > 0
 
 
 def test_check_warns_if_the_largest_image_does_not_fit_beside_the_models(monkeypatch):
     write_photos()
     write_graph()
     timings = {"net": {"core": {1: "1 ms"}}}
-    assert "largest images" not in str(open_project("net.onnx", timings=timings, preprocessing="fast").check())
+    assert "largest images" not in str(open_project("net.onnx", timings=timings).check())
 
     monkeypatch.setattr(image_notes, "decoding_bytes", lambda *_: 4 * 2**30)
     assert "GiB on each c7i.large" in str(coe.open(".").check())

@@ -163,7 +163,7 @@ def test_only_json_prices_the_daily_cycle_and_the_text_keeps_its_warning(tmp_pat
 
 @pytest.mark.slow
 def test_the_text_of_a_check_skips_unread_advice_but_records_what_reports_read(tmp_path, monkeypatch):
-    commands = kind_of(coe.open(write(tmp_path, placement={"large": "T4"}, lazy_advice=True)))
+    commands = kind_of(coe.open(write(tmp_path, placement={"large": "T4"})))
     with monkeypatch.context() as patch:
         patch.setattr(verdict, "find_cheaper_types", fail)
         patch.setattr(sensitivity, "_relaxations", fail)
@@ -185,16 +185,16 @@ def test_the_text_of_a_check_skips_unread_advice_but_records_what_reports_read(t
 
 @pytest.mark.slow
 def test_a_plan_is_the_same_after_a_plain_check_and_stays_complete(tmp_path):
-    default = write(tmp_path / "default" / "project", load="3000/s")
-    kind_of(coe.open(default)).check()
+    planned = write(tmp_path / "planned" / "project", load="3000/s")
+    kind_of(coe.open(planned)).check(as_json=True)
 
-    checked = write(tmp_path / "lazy" / "project", load="3000/s", lazy_advice=True)
+    checked = write(tmp_path / "checked" / "project", load="3000/s")
     kind_of(coe.open(checked)).check()
     assert not coe.read(checked / ".coe/plan.yaml").sensitivities
 
     plan = coe.open(checked).plan()
     assert plan.sensitivities
-    assert plan == coe.read(default / ".coe/plan.yaml") == coe.read(default / ".coe/deployment.json").plan
+    assert plan == coe.read(planned / ".coe/plan.yaml") == coe.read(planned / ".coe/deployment.json").plan
 
     kind_of(coe.open(checked)).check()
     assert coe.read(checked / ".coe/deployment.json").plan == plan

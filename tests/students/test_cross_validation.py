@@ -46,7 +46,6 @@ def project(tmp_path, monkeypatch):
             "promise": {"differs": "at most 10%", "p99": "2 s", "load": "1000/s"},
             "timings": {"large": {"core": {1: "30 ms"}}, "student-ngrams": {"core": {1: "1 ms"}}},
             "students": ["ngrams"],
-            "cross_validation": True,
         }
         (tmp_path / "coe.yaml").write_text(yaml.safe_dump(settings | keys))
         return coe.open(tmp_path)
@@ -100,8 +99,11 @@ def test_checks_of_the_served_student_use_only_held_out_rows(project):
     assert opened.stages.predictions._recheck(student, opened.predictions()) == "same"
 
 
-def test_the_new_split_shares_the_error_budget_of_the_old_one(project):
-    before = project(cross_validation=False).cascades()[0].certificate
+def test_cross_validation_shares_the_error_budget_of_a_stored_calibration_split(project, monkeypatch):
+    with monkeypatch.context() as patch:
+        patch.setattr("coe.project.classifiers.stages.distillation.Distillation._can_cross_validate", False)
+        before = project().cascades()[0].certificate
+
     opened = project()
     after = opened.cascades()[0].certificate
 

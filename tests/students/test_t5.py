@@ -74,7 +74,6 @@ def test_the_graphs_compute_the_encoder_of_transformers_at_every_length():
     ("keys", "is_trained"),
     [
         pytest.param({}, True, id="slow-model"),
-        pytest.param({"strong_students": False}, False, id="earlier-defaults"),
         pytest.param({"timings": {"large": {"core": {1: "60 ms"}}}}, False, id="fast-model"),
         pytest.param({"timings": {}, "data": LOG}, False, id="log-of-a-fast-model"),
         pytest.param({"timings": {}, "data": LOG, "models": {"large": SERVER}}, True, id="server"),
@@ -88,7 +87,7 @@ def test_the_graphs_compute_the_encoder_of_transformers_at_every_length():
     ],
 )
 def test_it_is_trained_only_where_it_can_pay(project, keys, is_trained):  # noqa: F811
-    recipes = project(**{"strong_students": True} | keys).stages.students._choice.recipes
+    recipes = project(**keys).stages.students._choice.recipes
 
     assert ("t5" in [recipe.name for recipe in recipes]) == is_trained
     assert "e5" in [recipe.name for recipe in recipes]
@@ -97,12 +96,11 @@ def test_it_is_trained_only_where_it_can_pay(project, keys, is_trained):  # noqa
 @pytest.mark.parametrize(
     ("keys", "is_trained"),
     [
-        ({"strong_students": True}, False),
-        ({"strong_students": False}, True),
-        ({"strong_students": True, "students": ["minilm", "kernel"]}, True),
+        ({}, False),
+        ({"students": ["minilm", "kernel"]}, True),
     ],
 )
-def test_a_model_without_probabilities_no_longer_gets_the_linear_minilm(project, monkeypatch, keys, is_trained):  # noqa: F811
+def test_a_model_without_probabilities_gets_the_linear_minilm_only_on_request(project, monkeypatch, keys, is_trained):  # noqa: F811
     monkeypatch.setattr(training, "RECIPES", RECIPES)
     recipes = project(models={"large": SERVER}, data=LOG, timings={}, **keys).stages.students._choice.recipes
 

@@ -18,7 +18,7 @@ from numpy.typing import NDArray
 from coe.cascade.certify import CERTIFICATION_SPLIT
 from coe.cascade.search import SPLIT
 from coe.data.dataset import DataSet, content_hashes
-from coe.errors import InvalidInput, Problem, Unavailable
+from coe.errors import InvalidInput, Problem
 from coe.members.base import make_runner
 from coe.members.code import fingerprint
 from coe.members.devices.assignment import using_all_cores
@@ -41,7 +41,6 @@ from coe.students.recipe import Recipe, Targets, TrainingSet
 from coe.students.row_division import NO_FOLD, RowDivision, certification_rows_needed
 from coe.students.training import (
     GENERATION,
-    TransientFailure,
     load_or_train_students,
     needs_training,
     stored_generations,
@@ -240,11 +239,6 @@ class Distillation:
         outcome = dict(self._training_outcomes).get(recipe)
         return outcome if isinstance(outcome, str) else None
 
-    @property
-    def has_transient_failure(self) -> bool:
-        """Whether a student for a live sample is missing because the machine has failed."""
-        return any(isinstance(outcome, TransientFailure) for _, outcome in self._training_outcomes)
-
     def notes(self) -> Iterator[Note]:
         """Yield the warnings about students that were not trained, and about rows that the teacher did not answer."""
         failures = (outcome for _, outcome in self._training_outcomes if isinstance(outcome, str))
@@ -410,13 +404,6 @@ class Distillation:
                         data, data_fingerprint, [recipe], project.progress, project.students_folder
                     ):
                         outcomes[recipe.name] = outcome
-
-            # No test may spend live queries on a cascade that lacks a student only for now.
-            if isinstance(failure := outcomes.get(recipe.name), TransientFailure):
-                raise Unavailable(
-                    f"{failure}\nNo queries or error budget were spent. Fix this and repeat the command, or list only "
-                    "other recipes under `students` in coe.yaml"
-                )
 
         if newer:
             names = ", ".join(recipe.name for recipe in newer)

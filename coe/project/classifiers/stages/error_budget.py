@@ -3,8 +3,8 @@
 `.coe/looks.yaml` lists all attempts, and `.coe/samples.json` the hashes of their rows. An attempt's level depends
 only on the earlier attempts whose rows it reuses, so fresh rows get a fresh budget.
 
-Rows that cannot be compared are assumed to be the current ones. This applies to attempts without hashes, such as those
-of earlier releases, and to the latest sample if the columns have changed since.
+Rows that cannot be compared are assumed to be the current ones. This applies to attempts without hashes, and to the
+latest sample if the columns have changed since.
 
 The sample of a retraining round holds only new queries, even if their inputs repeat earlier ones. It shares its budget
 with the rounds since the last release instead.

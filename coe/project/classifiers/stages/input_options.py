@@ -88,6 +88,6 @@ def _cached(
 
 
 def _has_predictions(project: ProjectFolder, member: Member) -> bool:
-    """Return whether the project has already run a model with its defaults, as earlier releases allowed."""
+    """Return whether the project has already run a model with its defaults, so that a warning must do."""
     recorded = project.cache.recorded_inputs(PREDICTIONS_FILE)
     return recorded.get(f"model {member.name}") == fingerprint(member, project.folder)

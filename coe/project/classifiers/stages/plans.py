@@ -36,7 +36,13 @@ from coe.project.offers import account_of, is_cluster
 from coe.project.quantities import in_numbers
 from coe.report.money import EXPLICIT_CASCADE, dollars, monthly
 from coe.scheduler.api import validate_certificates, validate_members
-from coe.scheduler.automatic_target import AUTOMATIC_TARGET, Targets, automatic_targets, describe_targets, obstacle
+from coe.scheduler.automatic_target import (
+    AUTOMATIC_TARGET,
+    Targets,
+    automatic_targets,
+    describe_targets,
+    may_raise_target,
+)
 from coe.scheduler.baseline_rents import with_baseline_rents
 from coe.scheduler.corrections import batch_curves, reweighted
 from coe.scheduler.effort import ADVICE_PROGRAMS, Effort, WorkBudget
@@ -146,7 +152,7 @@ class Plans:
             certify_without=self.cascades.certify_without,
             # A running cluster has only the nodes that it has, and an unlisted type has no site.
             may_add_router_nodes=not is_cluster(project.file) and workload.sites is None,
-            extra_routers="if cheaper" if project.file.extra_routers else "if needed",
+            extra_routers="if cheaper" if project.file.allows_extra_routers else "if needed",
             account=account_of(project.file, self.pricing.prices.offers),
             is_hypothetical=load is not None or bool(what_if),
             work=WorkBudget(ADVICE_PROGRAMS),
@@ -162,7 +168,7 @@ class Plans:
     def _with_automatic_target(self, request: PlanRequest) -> PlanRequest:
         """Return a request whose models, including the baseline's, have the target of `target_utilization: auto`."""
         observations = self._observations()
-        if obstacle(request, observations):
+        if not may_raise_target(request, observations):
             return request
 
         choose = partial(automatic_targets, request, observations)

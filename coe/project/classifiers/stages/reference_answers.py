@@ -52,7 +52,7 @@ def reference_predictions(
     if member.is_prompted:
         prompted_models.check_replies(project, pool, rows)
 
-        # A sample of the rows would miss a rare class that an earlier release scored wrongly, so all run again.
+        # A sample of the rows would miss a rare class that another scoring got wrong, so all run again.
         if project.cache.is_fresh(REFERENCE_FILE, inputs, survives_upgrade=True):
             outdated = files.read_predictions(project.cache.path(REFERENCE_FILE))
         inputs["scoring"] = prompted_models.SCORING_VERSION

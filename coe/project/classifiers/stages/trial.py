@@ -49,7 +49,7 @@ def run_trial(plans: Plans, address: str, offer: Offer, notify: Notify) -> None:
     estimates = plans.timings.estimates()
 
     notify(f"renting {describe_rent(offer)}")
-    with rented_node(address, offer, is_strict=plans.project.file.has_strict_target):
+    with rented_node(address, offer):
         measured = plans.timings.measure_type(address, offer)
     notify("the trial is over, and Ray's autoscaler releases the node after its idle timeout")
 
