@@ -31,8 +31,6 @@ WarningCode = Literal[
     "prevalence_without_labels",
     "rounded_integers",
     "assumed_label_order",
-    "label_sets_escalate",
-    "label_sets_not_compact",
     "ignored_labels",
     "long_texts_rejected",
     "long_texts_truncated",
@@ -105,14 +103,12 @@ WarningCode = Literal[
     "preprocessing_bottleneck",
     "network_bottleneck",
     "preprocessing_and_network_bottleneck",
-    "fast_preprocessing_saves",
     "paid_nodes_uncounted",
     "paid_nodes_idle",
     "price_far_from_list",
     "discount_on_spot",
     # Keys that have no effect.
     "placement_unused",
-    "preprocessing_unused",
     "spot_unused",
     "sites_unlinked",
     "setting_unused",
@@ -137,18 +133,15 @@ WarningCode = Literal[
     "recorded_plan",
     "moderation_unmapped",
     "moderation_may_degrade",
-    # A plain string in a pickle of an earlier release.
+    # An unpickled warning that has none of these codes.
     "from_earlier_release",
 ]
 TipCode = Literal[
     "cheaper_instance_types",
     "autoscaling",
-    "automatic_target",
     "float16",
-    "fast_preprocessing",
     "more_rows",
     "simpler_cascade",
-    "newer_defaults",
     "tip_from_earlier_release",
 ]
 InfoCode = Literal[

@@ -15,11 +15,11 @@ import pytest
 import coe
 from benchmarks.classifiers.virtual_service import write_project
 from coe.data.dataset import DataSummary
-from coe.project.classifiers import notes as release_0_8
 from coe.project.classifiers.check.fleet_notes import fleet_notes
 from coe.project.classifiers.check.scaling_notes import ceiling_notes, cold_start_notes
 from coe.project.classifiers.stages.stored_results import stored_notes
 from coe.project.opening import kind_of
+from coe.storage.migrations import check_notes
 from coe.types import Profiles, Scaling
 from coe.types.notes import SEVERITIES, Note, NoteCode, with_code
 from tests.support import factories
@@ -101,7 +101,8 @@ def project(tmp_path_factory):
     """A project with an empty row, a misspelled timing, an unused key, and autoscaling at a constant load."""
     folder = tmp_path_factory.mktemp("notes")
     scores = np.random.default_rng(0).normal(size=(1000, 1)) * [1, 1]
-    write_project(folder, scores, "accuracy: within 5% of large", "preprocessing: fast\nservice: {scaling: {}}\n")
+    keys = "traffic: {prompt_tokens: 100}\nservice: {scaling: {}}\n"
+    write_project(folder, scores, "accuracy: within 5% of large", keys)
 
     rows = folder / "rows.csv"
     rows.write_text(rows.read_text().replace("none\n", "none\n,,\n", 1))
@@ -119,7 +120,7 @@ def test_json_has_every_note_beside_the_earlier_warnings(project):
     assert severities.items() >= {
         ("empty_rows", "warning"),
         ("timing_for_unknown_device", "warning"),
-        ("preprocessing_unused", "warning"),
+        ("setting_unused", "warning"),
         ("autoscaling_constant_load", "warning"),
         ("cost_ceiling", "info"),
         ("replica_ceiling", "info"),
@@ -146,7 +147,7 @@ def test_a_refusal_is_the_first_note(project):
 
 @pytest.mark.slow
 def test_a_check_that_was_pickled_without_codes_opens(project):
-    tip = release_0_8.Tip()
+    tip = check_notes.Tip()
     vars(tip).update(text="Add a type.", saved_usd=1e6)
     earlier = dataclasses.replace(project.check(), notes=("Look at the data.", tip))
 
@@ -154,6 +155,16 @@ def test_a_check_that_was_pickled_without_codes_opens(project):
 
     assert [note.severity for note in loaded.notes] == ["warning", "tip"]
     assert loaded.warnings == ("Look at the data.", "Add a type.")
+    assert loaded.best_tip.saved_usd == 1e6
+
+
+@pytest.mark.slow
+def test_a_check_that_was_pickled_with_retired_codes_opens(project):
+    notes = (Note("label_sets_not_compact", "Add a key."), Note("automatic_target", "Write auto.", saved_usd=1e6))
+
+    loaded = pickle.loads(pickle.dumps(dataclasses.replace(project.check(), notes=notes)))
+
+    assert [(note.severity, note.text) for note in loaded.notes] == [("warning", "Add a key."), ("tip", "Write auto.")]
     assert loaded.best_tip.saved_usd == 1e6
 
 

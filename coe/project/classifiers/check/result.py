@@ -35,7 +35,6 @@ from coe.project.classifiers.check.owned_gpus import headline, owned_fleet_lines
 from coe.project.classifiers.check.paid_notes import paid_capacity_line
 from coe.project.classifiers.check.plan_text import latency_line, node_list, passed_over, placement_comparison
 from coe.project.classifiers.check.recall_text import agreement_lines, recall_lines, recall_warning, worst_recall_line
-from coe.project.classifiers.notes import upgraded
 from coe.report.findings.transfer import describe_transfer, planned_transfer
 from coe.report.money import against_cheapest_single, monthly, usd_range
 from coe.report.savings import saving_breakdown
@@ -47,10 +46,11 @@ from coe.report.views.month import (
     node_ranges,
 )
 from coe.report.views.summary_text import cost_table, summary_lines, tier_table
+from coe.storage.migrations.check_notes import migrate_check
 from coe.types.loads import LoadCurve
 from coe.types.notes import Note, NoteCode
 
-__all__ = ["Check", "LabeledAccuracy"]  # earlier pickles look for both in this module
+__all__ = ["Check", "LabeledAccuracy"]  # pickles may name both in this module
 
 _FLEET_CODES: tuple[NoteCode, ...] = (
     "measured_timings",
@@ -95,8 +95,7 @@ class Check(CheckFindings):
         return str(self)
 
     def __setstate__(self, state: dict[str, Any]) -> None:
-        notes = state.get("notes", state.get("warnings", ()))  # their name in releases 0.4.0 and 0.5.0
-        vars(self).update(state, notes=tuple(map(upgraded, notes)))
+        vars(self).update(migrate_check(state))
 
     def _repr_html_(self) -> str:
         return check_html(str(self), self.plan)

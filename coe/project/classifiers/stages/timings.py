@@ -53,6 +53,7 @@ from coe.scheduler.corrections import corrected_profiles, is_written
 from coe.scheduler.evidence import model_version
 from coe.scheduler.stored_timings import Estimates, current_timings
 from coe.storage import files
+from coe.storage.migrations.core_times import RECOUNT_INPUTS, has_outdated_counts, lacks_step_shares
 from coe.students.training import text_encoder_recipe
 from coe.types import Member, Offer, Pool, Profile, Profiles
 from coe.types.observations import ObservedTiming
@@ -152,21 +153,20 @@ class CpuTimer:
             write=files.write,
             survives_upgrade=True,
         )
-        if self.pool.is_picture and times.host_share and times.step_shares is None:
+        if self.pool.is_picture and lacks_step_shares(times):
             times = self._with_step_shares(times, member, version)
-        has_old_counts = times.work is not None and times.version == 1
-        if has_old_counts or (times.by_size is None and self._has_mixed_rows):
+        if has_outdated_counts(times) or (times.by_size is None and self._has_mixed_rows):
             times = self._recounted(times, member, inputs, for_gpus=for_gpus, is_stated=bool(stated_s))
         if stated_s:
             return times.model_copy(update={"seconds": stated_s, "machine": GIVEN_MACHINE, "used_vnni": None})
-        if times.used_vnni is None and times.machine == local_hardware.cpu_name():  # earlier releases did not record it
+        if times.used_vnni is None and times.machine == local_hardware.cpu_name():  # stored times may lack it
             return times.model_copy(update={"used_vnni": uses_vnni(member, self.project.folder)})
         if may_gain_from_threads(times) and thread_counts():
             return times.model_copy(update={"thread_speedups": self._thread_speedups(member, version)})
         return times
 
     def _with_step_shares(self, times: CoreTimes, member: Member, version: str) -> CoreTimes:
-        """Add the preprocessing steps to the times of an earlier release. New times would start a new search."""
+        """Add the preprocessing steps to stored times that lack them. New times would start a new search."""
         retimed = self.project.cache.get(
             f"steps/{digest(member.name)[:16]}.yaml",
             {"model": version, "rows": self.rows_fingerprint, "libraries": library_versions(member)},
@@ -189,10 +189,10 @@ class CpuTimer:
     def _recounted(
         self, times: CoreTimes, member: Member, inputs: Mapping[str, str], *, for_gpus: bool, is_stated: bool
     ) -> CoreTimes:
-        """Add the size curves to the times of an earlier release, and replace the operations that it counted."""
+        """Add the size curves to stored times that lack them, and replace their operation counts."""
         retimed = self.project.cache.get(
             f"sizes/{digest(member.name)[:16]}.yaml",
-            {**inputs, "counts": "version 2"} if times.work else inputs,
+            {**inputs, **RECOUNT_INPUTS} if times.work else inputs,
             compute=lambda: self._run(member, budget_s=0.0 if is_stated else _BRIEF_S, for_gpus=for_gpus),
             read=lambda path: files.read(path, CoreTimes),
             write=files.write,
@@ -551,7 +551,7 @@ class Timings:
 
     def _for_current_rows(self, profile: Profile, times: CoreTimes | None) -> Profile | None:
         """Return a measured profile if it holds for the current rows, and None otherwise."""
-        if profile.row_length is None:  # earlier releases measured on the first rows, and did not record their length
+        if profile.row_length is None:  # a stored profile without it was measured on the first rows
             first_rows_length = float(lengths(self._students.data.x[:SAMPLE_ROWS]).mean())
             if _is_within(SIMILAR_ROWS_FACTOR, first_rows_length, self._row_length):
                 return self._with_row_costs(profile, times)
