@@ -46,7 +46,7 @@ def stored_weight(folder):
 
 def test_the_skops_file_of_a_scripts_class_is_rewritten(tmp_path, own_class):
     first = save(tmp_path, own_class, Y)
-    save_estimator(first.named_estimators_["large"], tmp_path / "large.skops")  # as release 0.7.0 saved it
+    save_estimator(first.named_estimators_["large"], tmp_path / "large.skops")
     set_entry(tmp_path, {"sklearn": "large.skops", "trusted": ["__main__.Own"]})
     assert stored_weight(tmp_path) > 0
 
@@ -71,3 +71,12 @@ def test_an_entry_that_does_not_trust_the_new_class_gets_its_replacement(tmp_pat
         save(tmp_path, own_class, 1 - Y)
 
     assert stored_weight(tmp_path) < 0
+
+
+def test_the_argument_defaults_has_no_effect(tmp_path):
+    classifier = save(tmp_path / "plain", LogisticRegression, Y)
+    classifier.save(tmp_path / "numbered", defaults=2)
+
+    assert (tmp_path / "numbered/coe.yaml").read_text() == (tmp_path / "plain/coe.yaml").read_text()
+    with pytest.raises(coe.InvalidInput, match="defaults: is retired"):
+        classifier.save(tmp_path / "earlier", defaults=1)

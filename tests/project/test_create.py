@@ -287,3 +287,15 @@ def test_a_hugging_face_pipeline_answers_as_in_memory(tmp_path):
     labels = [result["label"] for result in classify(texts)]
 
     assert accuracy(create(tmp_path, {"large": classify}, (texts, labels))) == 1
+
+
+def test_retired_keys_are_not_written(tmp_path):
+    project = create(tmp_path, defaults=2, service={"port": 8123, "strict_target": True})
+
+    text = (project.folder / "coe.yaml").read_text()
+    assert "defaults" not in text
+    assert "strict_target" not in text
+    assert project.file.service.port == 8123
+
+    with pytest.raises(coe.InvalidInput, match="defaults: is retired"):
+        create(tmp_path, defaults=1)

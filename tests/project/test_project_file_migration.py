@@ -88,9 +88,9 @@ def test_the_remedy_for_the_first_table_gives_its_values_when_copied(write, proj
 
 
 def test_a_route_keeps_the_earlier_name_of_watch_only(write):
-    settings = read_settings(write(GATEWAY | {"routes": {"chat": {"confirm": True}}}))
+    settings = read_settings(write(GATEWAY | {"routes": {"chat": {"confirm": True, "tasks": {"tag": {"confirm": False}}}}}))
 
-    assert settings.routes == {"chat": {"watch_only": True}}
+    assert settings.routes == {"chat": {"watch_only": True, "tasks": {"tag": {"watch_only": False}}}}
 
 
 def test_a_kept_copy_has_the_values_that_it_was_deployed_with(write):

@@ -108,7 +108,8 @@ def test_the_reference_the_rare_classes_and_the_dates_are_named(tmp_path: Path) 
     content = propose(tmp_path, {"sent": pd.date_range("2026-01-01", periods=ROWS), "label": repeated("good", "bad")})
 
     assert list(content["models"]) == ["today"]
-    assert (content["promise"]["accuracy"], content["defaults"]) == ("within 1% of today", 2)
+    assert content["promise"]["accuracy"] == "within 1% of today"
+    assert "defaults" not in content
     assert content["data"]["time"] == "sent"
     validated_pool(tmp_path, content)
 

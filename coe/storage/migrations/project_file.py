@@ -213,10 +213,19 @@ def _with_current_names(keys: Keys) -> dict[str, Any]:
     if _section(keys, "service", "kubernetes").get("restricted", False) is None:
         migrated = _with_value(migrated, ("service", "kubernetes", "restricted"), False)
 
-    for name in _section(keys, "routes"):
-        if "confirm" in (route := _section(keys, "routes", name)):  # the name up to release 0.2.0
-            renamed = {"watch_only" if key == "confirm" else key: value for key, value in route.items()}
-            migrated = _with_value(migrated, ("routes", name), renamed)
+    if routes := _section(keys, "routes"):
+        migrated["routes"] = {name: migrate_route(route) for name, route in routes.items()}
+    return migrated
+
+
+def migrate_route(entry: Any) -> Any:
+    """Return the entry of a route or a task with `watch_only` for `confirm`, its name up to release 0.2.0."""
+    if not isinstance(entry, Mapping):
+        return entry
+
+    migrated = {"watch_only" if key == "confirm" else key: value for key, value in entry.items()}
+    if tasks := _section(entry, "tasks"):
+        migrated["tasks"] = {name: migrate_route(task) for name, task in tasks.items()}
     return migrated
 
 
