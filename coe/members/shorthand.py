@@ -285,8 +285,9 @@ def _fields(where: str, form: Mapping[str, Any], folder: Path, *, is_short: bool
         if _REPLY_KEYS.isdisjoint(rest | options):
             rest["extract"] = "label"
         return {**fields, "runner": "openai", "options": _language_model(where, kind.lower(), value, rest) | options}
-    if runner_called(kind.lower()) in _PROMPTED_KINDS and "prompt" in rest | options:
-        rest.setdefault("decoding", "greedy")
+    is_prompted = runner_called(kind.lower()) in _PROMPTED_KINDS and "prompt" in rest | options
+    if is_prompted and rest.get("decoding") is None:
+        rest["decoding"] = "greedy"
     runner = runner_called(kind, value)
     if kind.lower() in HUB_KINDS or (runner == "onnx" and is_export(folder / Path(value).expanduser())):
         runner = "transformers"

@@ -44,7 +44,6 @@ def proposed_keys(message):
     return yaml.safe_load("{" + re.search(r"write `(.*?)` in its entry", message)[1] + "}")
 
 
-@pytest.mark.parametrize("decoding", [None, "greedy"])
 @pytest.mark.parametrize(
     "reply",
     [
@@ -56,20 +55,19 @@ def proposed_keys(message):
         pytest.param('{{"User Safety": "{word}"}}', id="JSON", marks=long),
     ],
 )
-def test_the_start_of_a_reply_is_learned(tmp_path, taught, reply, decoding):
+def test_the_start_of_a_reply_is_learned(tmp_path, taught, reply):
     taught(tmp_path, *(reply.format(word=word, Word=word.title()) for word in GUARD))
-    project = open_project(tmp_path, GUARD, decoding=decoding)
+    project = open_project(tmp_path, GUARD)
 
     assert count_wrong(project) == 0
     assert list(project.stages.predictions.notes()) == []
 
 
-@pytest.mark.parametrize("decoding", [None, "greedy"])
 @pytest.mark.parametrize("end", ["", pytest.param(".", marks=long)])
-def test_a_label_that_begins_another_one_ends_as_the_model_ends_it(tmp_path, taught, end, decoding):
+def test_a_label_that_begins_another_one_ends_as_the_model_ends_it(tmp_path, taught, end):
     taught(tmp_path, f"1{end}", f"10{end}", eos="<eos>")  # only the template names the token that ends a turn
 
-    assert count_wrong(open_project(tmp_path, {"low": "1", "high": "10"}, decoding=decoding)) == 0
+    assert count_wrong(open_project(tmp_path, {"low": "1", "high": "10"})) == 0
 
 
 @pytest.mark.parametrize(
@@ -100,15 +98,21 @@ def test_likelihood_decoding_only_warns(tmp_path, taught):
     assert 'the reply "this is' in notes[0]
 
 
-def test_a_model_that_writes_no_class_is_refused_only_with_greedy_decoding(tmp_path, taught):
+def test_a_model_that_writes_no_class_is_refused(tmp_path, taught):
     taught(tmp_path, "this is safe", "this is unsafe")
-    words = {"safe": "bright", "unsafe": "dull"}
-
-    notes = list(open_project(tmp_path, words).stages.predictions.notes())
-    assert 'the reply "this is' in notes[0]
 
     with pytest.raises(coe.InvalidInput, match='the reply "this is'):
-        open_project(tmp_path, words, decoding="greedy").predictions()
+        open_project(tmp_path, {"safe": "bright", "unsafe": "dull"}).predictions()
+
+
+def test_a_stored_member_without_decoding_scores_whole_words_in_the_learned_format(tmp_path, taught):
+    folder = taught(tmp_path, "Safety: Safe\nCategories: None", "Safety: Unsafe\nCategories: None")
+    sample = texts(10)
+    runner, x = runner_of(folder, list(GUARD), sample)
+    runner.load()
+
+    assert not runner.inner._task.tree.is_greedy
+    assert runner.predict(x).argmax(axis=1).tolist() == [int(HARM in text) for text in sample]
 
 
 def test_a_start_that_exceeds_the_context_is_not_tried_as_a_remedy(tmp_path):

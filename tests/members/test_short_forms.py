@@ -212,3 +212,38 @@ def test_a_pickle_with_the_extension_of_a_booster_is_refused_as_a_pickle(form, f
         member_from("m", form, folder)
 
     assert member_from("m", {"joblib": "m.model"}, folder).runner == "sklearn"
+
+
+@pytest.mark.parametrize(
+    ("form", "default"),
+    [
+        ({"transformers": "bert", "prompt": "{item}"}, {"decoding": "greedy"}),
+        ({"hf": "bert", "options": {"prompt": "{item}"}}, {"decoding": "greedy"}),
+        ({"peft": "bert", "prompt": "{item}", "decoding": None}, {"decoding": "greedy"}),
+        ({"openai": "gpt-4o-mini"}, {"extract": "label"}),
+        ({"Anthropic": "claude-haiku-4-5", "prompt": "{item}"}, {"extract": "label"}),
+    ],
+)
+def test_an_omitted_key_gives_the_same_member_as_its_default(folder: Path, form: Any, default: Any) -> None:
+    assert member_from("m", form, folder) == member_from("m", form | default, folder)
+
+
+@pytest.mark.parametrize(
+    ("form", "options"),
+    [
+        ({"transformers": "bert"}, {}),
+        ({"transformers": "bert", "prompt": "{item}", "decoding": "likelihood"}, {"decoding": "likelihood"}),
+        ({"openai": "gpt-4o-mini", "extract": "choice"}, {"extract": "choice"}),
+        ({"openai": "gpt-4o-mini", "letters": True}, {}),
+        ({"openai": "gpt-4o-mini", "options": {"pattern": "(a)"}}, {}),
+        ({"openai": "gpt-4o-mini", "classes": {"a": "Yes"}}, {}),
+        ({"serve": "vllm serve qwen --port {port}", "openai": "qwen"}, {}),
+        ({"runner": "transformers", "weights": "bert", "options": {"prompt": "{item}"}}, {}),
+    ],
+)
+def test_other_entries_get_no_default_that_would_change_their_fingerprint(
+    folder: Path, form: Any, options: Any
+) -> None:
+    given = member_from("m", form, folder).options
+
+    assert {key: given[key] for key in ("decoding", "extract") if key in given} == options
