@@ -2,7 +2,7 @@
 
     python -m benchmarks.classifiers.cascades --data FOLDER [--reference MODEL] [--seed 0 1 2] [--json OUT]
 
-FOLDER holds predictions in one of three formats (see benchmarks/recorded): top classes (labels.npz, top5.npz,
+FOLDER holds predictions in one of three formats (see coe/members/recorded): top classes (labels.npz, top5.npz,
 models.csv), text answers (questions, answers, completion_tokens, models.csv), or API results (TASK.npz, meta.csv). The
 items are split at random: all methods choose on the calibration split (35%), `coe` certifies on the certification split
 (40%), and all results are from the test split (25%). Each cell is the cost relative to the reference model, with the
@@ -26,6 +26,7 @@ from typing import Any
 
 import numpy as np
 
+from benchmarks.classifiers.gate_search import learned_front
 from benchmarks.classifiers.opponents import (
     Choice,
     Outcome,
@@ -38,6 +39,7 @@ from benchmarks.classifiers.opponents import (
     scored_lists,
     single,
 )
+from benchmarks.classifiers.temperature_scaling import fit_temperatures
 from benchmarks.figures import publish
 from coe.cascade.candidates import most_promising_sequence
 from coe.cascade.certify import POOLED_PATH_SHARE
@@ -50,9 +52,7 @@ from coe.cascade.space import Space
 from coe.cost.calls import CallCosts, call_costs, constant
 from coe.members.recorded import PredictionOptions, import_predictions
 from coe.methods import agreement_cascades, idk_cascades
-from coe.methods.gate_search import learned_front
 from coe.methods.gates import save
-from coe.methods.temperature_scaling import fit_temperatures
 from coe.types import Cascade, Front, IntArray, Tier
 from coe.types.tables import PredictionTable
 
@@ -109,7 +109,7 @@ def loaded(folder: Path, task: str, members: tuple[str, ...], cost: str, seed: i
     asked = PredictionOptions(
         task=task, members=members, cost=cost, splits=SPLITS, seed=seed, complete=0.9, uncosted="drop"
     )
-    found = import_predictions(f"benchmarks.recorded.{kind}:read", folder, asked)
+    found = import_predictions(kind, folder, asked)
     calls = constant(dict.fromkeys(found.table.members, 1.0), "calls", "every call counts as 1")
     costs = calls if found.costs is None else call_costs(found.costs, found.table)
     name = f"{folder.name}{'/' + task if task else ''}"

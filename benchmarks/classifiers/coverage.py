@@ -36,7 +36,6 @@ from benchmarks.classifiers.coverage_folds import ROWS, Kind, wrong_certificates
 from benchmarks.classifiers.coverage_groups import covered_with_groups
 from benchmarks.classifiers.coverage_reduced import covered_without_voters
 from benchmarks.figures import publish
-from coe.cascade.calibrate import threshold_path
 from coe.cascade.certify import initial_levels
 from coe.cascade.counts import PairedCounts
 from coe.cascade.evaluate import accuracy_interval, loss_mask, route
@@ -45,6 +44,7 @@ from coe.methods import agreement_cascades, idk_cascades
 from coe.types import Cascade, Claim
 from coe.types.tables import PredictionTable
 from tests.support import factories
+from tests.support.calibration import threshold_path
 
 DELTA = 0.05
 EPSILON: dict[Claim, float] = {"excess": 0.02, "loss": 0.03, "disagreement": 0.05}

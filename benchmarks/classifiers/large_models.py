@@ -29,7 +29,6 @@ import yaml
 import coe
 from benchmarks.classifiers.large_model_tasks import FLOAT16, write_project
 from benchmarks.figures import publish
-from coe.cascade.calibrate import threshold_path
 from coe.cascade.candidates import evenly_spaced
 from coe.cascade.certify import CERTIFICATION_SPLIT, certify_all, fallback_procedure
 from coe.cascade.guarantee import Guarantee
@@ -44,6 +43,7 @@ from coe.types import Cascade, Front, Tier
 from coe.types.seen import FIRST_LOOK
 from coe.types.tables import PredictionTable
 from deployments.measuring import log, log_step
+from tests.support.calibration import threshold_path
 
 SPLITS = 8
 PATH_STEPS = 60

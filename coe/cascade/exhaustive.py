@@ -15,8 +15,8 @@ from functools import partial
 
 import numpy as np
 
-from coe.cascade.calibrate import with_bar
 from coe.cascade.candidates import evenly_spaced
+from coe.cascade.gates import with_bar
 from coe.cascade.prepared import PreparedSample
 from coe.cascade.sweep import CheapestByCount, Chunk, Head, SweepResult, sweep
 from coe.cascade.three_tiers import ThreeTiers

@@ -8,11 +8,11 @@ from typing import Self
 
 import numpy as np
 
-from coe.cascade.calibrate import with_bar
 from coe.cascade.candidates import by_cost, recall_targets
 from coe.cascade.correctness import correct_by_score, correct_by_vote
 from coe.cascade.counts import PairedCounts, can_measure_recall, class_losses, reference_answers
 from coe.cascade.evaluate import collapsed_class, route, routing_stats, why_always_accepts, with_top_k_of
+from coe.cascade.gates import with_bar
 from coe.cascade.rules import Scored, rule_of
 from coe.cascade.space import Space, last_tier_rule
 from coe.cascade.sweep import Bits, Head, RecallTargets, gates_between

@@ -21,10 +21,10 @@ from typing import Literal
 import numpy as np
 from scipy.special import gammaln
 
-from coe.cascade.calibrate import midpoint_thresholds
 from coe.cascade.candidates import evenly_spaced
 from coe.cascade.decide import decide
 from coe.cascade.evaluate import ModelOutputs
+from coe.cascade.gates import midpoint_thresholds
 from coe.types import BoolArray, FloatArray, IntArray, Tier
 from coe.types.jobs import FirstTier
 from coe.types.tables import Outputs

@@ -14,7 +14,7 @@ from dataclasses import replace
 
 import numpy as np
 
-from coe.cascade.calibrate import with_bar
+from coe.cascade.gates import with_bar
 from coe.cascade.prepared import PreparedSample
 from coe.cascade.space import last_tier_rule
 from coe.cascade.sweep import Chunk, Configuration, Head, Pairing

@@ -11,7 +11,7 @@ from collections.abc import Iterator, Sequence
 
 import numpy as np
 
-from coe.cascade.calibrate import with_bar
+from coe.cascade.gates import with_bar
 from coe.cascade.prepared import PreparedSample
 from coe.cascade.sweep import Chunk, Configuration, Head, Pairing
 from coe.types import FloatArray, IntArray, Tier

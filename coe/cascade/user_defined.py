@@ -12,7 +12,6 @@ from bisect import bisect_left
 from collections.abc import Iterable, Sequence
 from dataclasses import dataclass
 
-from coe.cascade.calibrate import distinct_gates
 from coe.cascade.candidates import (
     by_cost,
     evenly_spaced,
@@ -24,6 +23,7 @@ from coe.cascade.candidates import (
 from coe.cascade.certify import certify_all
 from coe.cascade.counts import PairedCounts
 from coe.cascade.evaluate import validate_cascade, with_top_k_of
+from coe.cascade.gates import distinct_gates
 from coe.cascade.leakage import item_hashes
 from coe.cascade.prepared import PreparedSample
 from coe.cascade.search import SPLIT

@@ -13,6 +13,5 @@ Each module contains only what its paper adds: a search space, a trained gate, o
 in `coe.cascade`, which never imports this package.
 
 Several papers share the code for learned gates: `gates` (a trained gate as a deferral rule), `gate_features`, `gate_training`
-(needs torch) and `stages` (recorded outputs for training and evaluating gates). `gate_search` searches cascades with
-learned gates, and `temperature_scaling` fits the temperatures of a search.
+(needs torch) and `stages` (recorded outputs for training and evaluating gates).
 """

@@ -199,7 +199,7 @@ def _loaded(path: Path, digest: str, _mtime_ns: int, _size: int) -> Gate:
         remedy = f"write {SCHEME}:{path}#{true}"
         raise InvalidInput(Problem(f"gate {path}", "must be referenced with its digest", "none", remedy))
     if digest != true:
-        remedy = "calibrate and certify a cascade with the new gate, or restore the old file"
+        remedy = "search and certify a cascade with the new gate, or restore the old file"
         raise Stale(Problem(f"gate {path}", f"must be the file whose SHA-256 starts with {digest}", true, remedy))
     return _parsed(content, str(path))
 

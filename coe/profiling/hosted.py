@@ -18,8 +18,8 @@ from coe.errors import InvalidInput, Problem, Unavailable
 from coe.members.base import make_runner
 from coe.members.code import fingerprint
 from coe.profiling.measure import measure
-from coe.profiling.quote import WARM_UP_RUNS, SpendingLimit
-from coe.types import ApiPrice, Member, Pool, Prices, Profile, Profiles
+from coe.profiling.quote import WARM_UP_RUNS
+from coe.types import Member, Pool, Prices, Profile, Profiles
 
 BATCH_SIZES = (1, 2, 4, 8, 16)
 
@@ -35,52 +35,22 @@ def profile_hosted(
     today: str,
     seed: int = 0,
     clock: Callable[[], float] = time.perf_counter,
-    progress: Callable[[int, int], None] | None = None,
-    known: Sequence[Profile] = (),
-    keep: Callable[[Profile], None] | None = None,
-    most_usd: float | None = None,
 ) -> Profiles:
     """Time every member that the price list sells as a hosted model, on items drawn from `sample` (n, *input_shape).
 
-    The 99th percentile under 100 runs is the longest of them. Profiles in `known` of the same code are not measured again; `keep`
-    gets every new profile as soon as it is complete. Raises `InvalidInput` where nothing is hosted, and `Unavailable` where
-    requests fail (an early failure would look fast) and where they have cost more than `most_usd` together.
+    The 99th percentile under 100 runs is the longest of them.
+
+    Raises:
+        InvalidInput: Nothing is hosted.
+        Unavailable: A request failed, which would look fast.
     """
     members = [m for m in pool.members if hosted_model(m, prices) is not None]
     if not members:
         remedy = "list the hosted models under apis, and set each model's option `model` to one of them"
         raise InvalidInput(Problem("pool", "has no hosted model that is in the price list", remedy=remedy))
-    profiles = []
-    limit = SpendingLimit(most_usd)
-    for done, member in enumerate(members, start=1):
-        before = measured_before(member, base_dir, known)
-        if before is None:
-            price = prices.api(str(member.options["model"]))
-            before = _profile(
-                member,
-                pool=pool,
-                base_dir=base_dir,
-                sample=sample,
-                batch_sizes=batch_sizes,
-                runs=runs,
-                today=today,
-                seed=seed,
-                clock=clock,
-                price=price,
-                limit=limit,
-            )
-            if keep is not None:
-                keep(before)
-        profiles.append(before)
-        if progress is not None:
-            progress(done, len(members))
+
+    profiles = (_profile(member, pool, base_dir, sample, batch_sizes, runs, today, seed, clock) for member in members)
     return Profiles(profiles=tuple(profiles))
-
-
-def measured_before(member: Member, base_dir: Path, known: Sequence[Profile]) -> Profile | None:
-    """The profile of the member as a hosted model in `known`, if its code is still the same."""
-    code = fingerprint(member, base_dir)
-    return next((p for p in known if (p.member, p.accelerator, p.code) == (member.name, HOSTED, code)), None)
 
 
 def _profile(
@@ -93,8 +63,6 @@ def _profile(
     today: str,
     seed: int,
     clock: Callable[[], float],
-    price: ApiPrice,
-    limit: SpendingLimit,
 ) -> Profile:
     runner = make_runner(member, pool, base_dir)
     rng = np.random.default_rng(seed)
@@ -102,7 +70,6 @@ def _profile(
     def ask(batch: NDArray[Any]) -> None:
         rows = rng.choice(len(sample), len(batch), replace=len(batch) > len(sample))
         reply = runner.ask(sample[rows])
-        limit.pay(member.name, price, reply)
         failed = np.isnan(reply.probs).any(axis=1)
         if failed.any():
             raise Unavailable(f"model '{member.name}': {failed.sum()} of {len(batch)} requests failed during profiling")

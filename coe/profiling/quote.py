@@ -1,4 +1,4 @@
-"""The estimated cost of timing hosted models, known before any request, and a spending limit while it runs."""
+"""The estimated cost of timing hosted models, known before any request."""
 
 from __future__ import annotations
 
@@ -14,9 +14,8 @@ from numpy.typing import NDArray
 
 from coe.cost.fees import hosted_model
 from coe.cost.tokens import calls_usd
-from coe.errors import InvalidInput, Problem, Unavailable
-from coe.members.base import BatchReply, as_inputs, seen_by
-from coe.members.fees import item_fees_usd
+from coe.errors import InvalidInput, Problem
+from coe.members.base import as_inputs, seen_by
 from coe.types import ApiPrice, Member, Pool, Prices
 
 BYTES_PER_TOKEN = 3.0
@@ -95,31 +94,6 @@ def _quote(member: Member, pool: Pool, base_dir: Path, price: ApiPrice, sample: 
         is_bounded=most is not None,
         usd=usd,
     )
-
-
-class SpendingLimit:
-    """A sum of the requests' costs that ends the work when it passes the limit."""
-
-    def __init__(self, most_usd: float | None = None) -> None:
-        self._most_usd = most_usd
-        self.spent_usd = 0.0
-
-    def pay(self, member: str, price: ApiPrice, reply: BatchReply) -> None:
-        """Add the price of a batch's answers: by their tokens, by the call, or both.
-
-        Raises `Unavailable` once the limit is passed (the batch that does so is paid), and where a request has no known price.
-        """
-        fees_usd, unpriced = item_fees_usd(price, reply)
-        self.spent_usd += float(fees_usd.sum())
-        if self._most_usd is not None and unpriced.any():
-            raise Unavailable(
-                f"model '{member}': a request timed out and may have been billed, so the spending limit cannot be enforced"
-            )
-        if self._most_usd is not None and self.spent_usd > self._most_usd:
-            raise Unavailable(
-                f"model '{member}': stopped at ${self.spent_usd:.4f}, since the limit is ${self._most_usd:g}; "
-                "completed timings are kept, and --resume continues from there"
-            )
 
 
 def refuse_unlisted(pool: Pool, prices: Prices, source: str) -> None:

@@ -38,40 +38,8 @@ def gamma(rng: np.random.Generator, rate_per_s: float, duration_s: float, bursti
     return arrivals[arrivals < duration_s]
 
 
-def on_off(rng: np.random.Generator, rate_per_s: float, duration_s: float, on_s: float, off_s: float) -> FloatArray:
-    """Return Poisson arrivals in active periods that alternate with silent ones.
-
-    The periods have exponential lengths with means `on_s` and `off_s`. `rate_per_s` is the mean over both.
-    """
-    _check(rate_per_s, duration_s)
-    active_rate_per_s = rate_per_s * (on_s + off_s) / on_s
-
-    periods = []
-    start_s = 0.0
-    while start_s < duration_s:
-        length_s = float(rng.exponential(on_s))
-        periods.append(start_s + poisson(rng, active_rate_per_s, length_s))
-        start_s += length_s + (float(rng.exponential(off_s)) if off_s else 0.0)
-
-    arrival_s: FloatArray = np.concatenate(periods)
-    return arrival_s[arrival_s < duration_s]
-
-
-def diurnal(
-    rng: np.random.Generator, rate_per_s: float, duration_s: float, swing: float, period_s: float
-) -> FloatArray:
-    """Return Poisson arrivals whose rate is a sine wave around `rate_per_s`, with the relative amplitude `swing`."""
-    peak_per_s = rate_per_s * (1 + swing)
-    candidates_s = poisson(rng, peak_per_s, duration_s)
-
-    # Thinning keeps each candidate in proportion to the rate at its time.
-    rates_per_s = rate_per_s * (1 + swing * np.sin(2 * np.pi * candidates_s / period_s))
-    arrival_s: FloatArray = candidates_s[rng.random(len(candidates_s)) * peak_per_s < rates_per_s]
-    return arrival_s
-
-
-def replay(times_s: FloatArray, scale: float = 1.0) -> FloatArray:
-    """A trace with times from 0, `scale` times as fast. `InvalidInput` where it is empty or its times are not in order."""
+def replay(times_s: FloatArray) -> FloatArray:
+    """A trace with times from 0. `InvalidInput` where it is empty or its times are not in order."""
     if len(times_s) == 0:
         raise InvalidInput(Problem("trace", "contains no requests"))
     if not np.all(np.isfinite(times_s)):
@@ -83,9 +51,7 @@ def replay(times_s: FloatArray, scale: float = 1.0) -> FloatArray:
         raise InvalidInput(
             Problem(f"trace: request {row + 1}", "is earlier than the previous request", found, "sort the trace")
         )
-    if scale <= 0:
-        raise InvalidInput(Problem("scale", "must be above 0", f"{scale:g}"))
-    replayed: FloatArray = (times_s - times_s[0]) / scale
+    replayed: FloatArray = times_s - times_s[0]
     return replayed
 
 

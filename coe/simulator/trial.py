@@ -17,7 +17,6 @@ from typing import Literal
 import numpy as np
 
 from coe.cascade.change_detection import audits_to_detect
-from coe.errors import InvalidInput, Problem
 from coe.simulator import compiled_run as compiled
 from coe.simulator.arrivals import poisson, stream
 from coe.simulator.auditing import SimulatedAudits
@@ -30,7 +29,6 @@ from coe.types.records import Record
 from coe.types.sums import HOUR_S
 from coe.types.tables import PredictionTable
 
-Engine = Literal["auto", "compiled", "router"]
 IN_WORDS = {"compiled": "compiled queues, with the router's rules", "router": "the router's own code"}
 """Engine -> what it runs."""
 
@@ -52,31 +50,15 @@ class Trial:
     """Items that queries replay."""
     scenario: Scenario | None = None
     audits: Audits | None = None
-    engine: Engine = "auto"
-    warm_up_s: float = 0.0
     listed_types: tuple[str, ...] = ()
     """The project's instance types. A scenario may name them even if this plan does not use them."""
 
-    def __post_init__(self) -> None:
-        if self.engine == "compiled" and (what := self.needs_router):
-            raise InvalidInput(
-                Problem("engine", f"the compiled engine does not support {what}", "compiled", "use router")
-            )
-
-    @property
-    def needs_router(self) -> str:
-        """The first option that the compiled engine does not support; empty where it supports all."""
-        if self.audits is not None:
-            return "shadow audits"
-        if self.scenario is not None:
-            return "a scenario"
-        if self.plan.workload.hedge_after is not None:
-            return "hedged requests (hedge_after)"
-        return beyond_compiled(self.plan, self.profiles)
-
     @property
     def _is_compiled(self) -> bool:
-        return self.engine == "compiled" or (self.engine == "auto" and not self.needs_router)
+        """Whether the compiled engine supports all options."""
+        if self.audits is not None or self.scenario is not None or self.plan.workload.hedge_after is not None:
+            return False
+        return not beyond_compiled(self.plan, self.profiles)
 
     def lasts_s(self, queries: int) -> float:
         """About how long a run with so many queries takes; 0 for less than it takes to say so."""
@@ -95,7 +77,6 @@ class Trial:
 
         progress: gets the number of queries that have arrived, and of all, where the router's own code runs.
         """
-        options = {"item": item, "seed": seed, "warm_up_s": self.warm_up_s}
         if self._is_compiled:
             found = compiled.run_compiled(
                 self.plan,
@@ -103,7 +84,8 @@ class Trial:
                 self.predictions,
                 arrival_s,
                 sheds_load=True,
-                **options,  # type: ignore[arg-type]
+                item=item,
+                seed=seed,
             )
             records = tuple(compiled.records_of(self.plan, self.predictions, found)) if with_records else ()
             return TrialRun(found.figures, records, engine="compiled")
@@ -117,7 +99,8 @@ class Trial:
             scenario,
             audits=self.audits,
             progress=progress,
-            **options,  # type: ignore[arg-type]
+            item=item,
+            seed=seed,
         )
         records = served.records if with_records else ()
         return TrialRun(served.figures, records, served.events, engine="router", warnings=warnings)
@@ -170,13 +153,13 @@ class Simulation:
         """The verdict on the latency promise, over all runs."""
         return verdict(self.figures, self.plan.workload)
 
-    def text(self, breach: float | None = None) -> str:
-        """All figures in words. `breach` is a share of differing answers, for an estimate of how soon audits would show it."""
+    def text(self) -> str:
+        """All figures in words."""
         first = self.runs[0]
         return (
             _figures_in_words(self.figures, self.plan.workload.measure)
             + f"  engine: {IN_WORDS[first.engine]}\n"
-            + _audits_in_words(self.figures, breach)
+            + _audits_in_words(self.figures)
             + _happened(first.happened)
             + "".join(f"{warning}\n" for warning in first.warnings)
         )
@@ -278,7 +261,7 @@ def _figures_in_words(figures: Sequence[Simulated], measure: str) -> str:
     return "\n".join(lines) + "\n"
 
 
-def _audits_in_words(figures: Sequence[Simulated], breach: float | None) -> str:
+def _audits_in_words(figures: Sequence[Simulated]) -> str:
     """The cost and results of audits; means of all runs, and the first run's bounds."""
     first, runs = figures[0].audits, [f.audits for f in figures if f.audits is not None]
     if first is None:
@@ -300,7 +283,7 @@ def _audits_in_words(figures: Sequence[Simulated], breach: float | None) -> str:
         f"made                  {per_hour:.4g} per hour, ${usd:.4g}; {_counts(left_out)}\n    disagreement "
         f"rate     {first.low:.2%} to {first.high:.2%} at {1 - first.delta:.0%}, from {first.observed} audits: "
         f"{first.verdict}; alert above {first.alarm_above:.2%} (first run)\n    "
-        f"{_shown(first, runs, breach, per_hour)}\n"
+        f"{_shown(first, runs, per_hour)}\n"
     )
 
 
@@ -309,17 +292,14 @@ def _counts(left_out: dict[str, int]) -> str:
     return f"skipped: {counts}" if counts else "none skipped"
 
 
-def _shown(first: SimulatedAudits, runs: Sequence[SimulatedAudits], breach: float | None, per_hour: float) -> str:
-    """The time until audits would show a share of differing answers."""
+def _shown(first: SimulatedAudits, runs: Sequence[SimulatedAudits], per_hour: float) -> str:
+    """The time until audits would show twice the share of differing answers that raises an alert."""
     early = float(np.mean([a.early or 0.0 for a in runs]))
-    share = min(2 * first.alarm_above, early) if breach is None else breach
+    share = min(2 * first.alarm_above, early)
     if share <= first.alarm_above:
         return f"a breach of {share:.2%} is not above the alert threshold, so it would not be detected"
     if not per_hour:
         return f"a breach of {share:.2%} would not be detected: no audits were run"
-    if share > early:
-        rule = f"must be above 0 and at most the fraction of queries that are answered early, {early:.4g}"
-        raise InvalidInput(Problem("breach", rule, f"{share:g}", "use a smaller value"))
 
     mean = audits_to_detect(share, first.alarm_above, early)
     if np.isinf(mean):

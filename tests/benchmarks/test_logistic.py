@@ -8,7 +8,7 @@ from pathlib import Path
 import numpy as np
 import pytest
 
-from coe.cascade.calibrate import calibrate
+from benchmarks.classifiers.gate_search import learned_front
 from coe.cascade.certificates import verify_certificate
 from coe.cascade.certify import certify
 from coe.cascade.evaluate import evaluate
@@ -17,7 +17,6 @@ from coe.cascade.space import Space
 from coe.cost.calls import constant
 from coe.errors import InvalidInput
 from coe.methods.gate_features import matrix
-from coe.methods.gate_search import learned_front
 from coe.methods.gates import Gate, read, save, sigmoid
 from coe.methods.logistic_gates import FEATURES, RIDGE, logistic_gate
 from coe.students.logistic import logistic_regression
@@ -80,10 +79,11 @@ def test_nothing_is_certified_on_items_that_learned_cascades_have_seen(
     table = factories.table(members=("small", "large"))
     samples = table.split(train), table.split(searched)
     found = learned_front(*samples, constant(COST), "large", lambda name, gate: save(tmp_path / f"{name}.gate", gate))
+    front = search(table, constant(COST), "large", 0.1, 0.05, extra=found)
     with pytest.raises(
         InvalidInput, match="must not contain items that were used to select the cascades, got 200 of 200"
     ):
-        calibrate(found[-1], table, "large", 0.1, 0.05)
+        certify(front, table)
 
 
 def test_gates_need_items_of_their_own() -> None:

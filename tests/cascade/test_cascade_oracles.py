@@ -16,7 +16,7 @@ from hypothesis import given
 from hypothesis import strategies as st
 from scipy.stats import binom, binomtest
 
-from coe.cascade.calibrate import calibrate, threshold_path
+from coe.cascade.certify import certify
 from coe.cascade.evaluate import loss_mask, route
 from coe.cascade.search import search
 from coe.cascade.space import Space
@@ -26,6 +26,7 @@ from coe.types import Cascade, Tier
 from coe.types.tables import PredictionTable
 from tests.cascade.tables_case import MEMBERS, eighths
 from tests.support import factories
+from tests.support.calibration import calibrate, threshold_path
 
 COST = {"small": 0.1, "other": 0.13, "middle": 0.17, "large": 2.0}
 PRICES = constant(COST, "usd", "prices of a test")
@@ -289,4 +290,4 @@ def test_reference_with_a_missing_answer_is_rejected() -> None:
     answers[250, MEMBERS.index("large")] = -1
     incomplete = replace(table, answers=answers)
     with pytest.raises(InvalidInput, match="'large'.*an answer for every item.*no answer for 1 of 100.*item-00250"):
-        calibrate(factories.cascade(), incomplete, "large", 0.1, 0.1, "loss")
+        certify(search(incomplete, factories.SERVICE_S, "large", 0.1, 0.1), incomplete)

@@ -10,23 +10,18 @@ import numpy as np
 import pytest
 from scipy.stats import binom, binomtest
 
-from coe.cascade.calibrate import (
-    NothingCertified,
-    calibrate,
-    certify_path,
-    distinct_gates,
-    midpoint_thresholds,
-    threshold_path,
-)
+import coe
 from coe.cascade.candidates import evenly_spaced
 from coe.cascade.certificates import verify_certificate
 from coe.cascade.counts import PairedCounts, loss_upper_bound, p_value, required_labels
 from coe.cascade.evaluate import loss_mask, route
+from coe.cascade.gates import distinct_gates, midpoint_thresholds
 from coe.errors import CannotCertify, InvalidInput, Stale
 from coe.types import Cascade, Tier
 from coe.types.seen import part_of_delta
 from coe.types.tables import PredictionTable
 from tests.support import factories
+from tests.support.calibration import calibrate, certify_path, threshold_path
 
 EPSILON, DELTA = 0.03, 0.05
 
@@ -62,21 +57,6 @@ def test_threshold_path_only_loosens() -> None:
         assert not (strict & ~loose).any()
 
 
-def test_two_gates_loosen_together() -> None:
-    cascade = Cascade(
-        tiers=(
-            Tier(members=("small", "other"), rule="score", threshold=0.5),
-            Tier(members=("middle",), rule="score", threshold=0.5),
-            Tier(members=("large",)),
-        )
-    )
-    steps = threshold_path(cascade, factories.table(n=2000).split("calibration"))
-    for gate in (0, 1):
-        bars = [c.tiers[gate].bar for c in steps]
-        assert bars == sorted(bars, reverse=True)
-        assert bars[0] > bars[-1]
-
-
 def test_thresholds_lie_between_neighboring_scores() -> None:
     assert midpoint_thresholds(np.array([0.9, 0.5, 0.9, 0.7])) == pytest.approx([0.8, 0.6])
     assert len(midpoint_thresholds(np.linspace(0, 1, 10_000))) == 400
@@ -105,27 +85,6 @@ def test_loosest_step_before_the_first_failure_is_certified() -> None:
     assert certificate.losses == counts[last]
 
 
-def test_a_single_model_is_certified_as_it_is() -> None:
-    single = Cascade(tiers=(Tier(members=("large",)),))
-    certified = calibrate(single, factories.table(n=2000), "large", EPSILON, DELTA, "loss")
-    assert certified.certificate is not None
-    assert certified.certificate.losses == 0
-
-
-def test_failure_on_a_small_sample_reports_the_labels_needed() -> None:
-    with pytest.raises(
-        CannotCertify, match=r"of 25 certification items.*About \d+ new certification labels would be enough"
-    ) as caught:
-        calibrate(factories.cascade(), factories.table(n=100, seed=5), "large", EPSILON, DELTA, "loss")
-    assert caught.value.exit_code == 5
-
-
-def test_failure_of_a_weak_cascade_reports_that_labels_will_not_help() -> None:
-    weak = factories.cascade(first=("middle",), last=("small",))
-    with pytest.raises(CannotCertify, match="More labels will not help"):
-        calibrate(weak, factories.table(n=2000), "large", EPSILON, DELTA, "loss")
-
-
 def test_certificate_is_stale_if_tiers_or_predictions_change() -> None:
     table = factories.table(n=2000)
     certified = calibrate(factories.cascade(), table, "large", EPSILON, DELTA, "loss")
@@ -151,21 +110,10 @@ def test_certificate_stays_valid_if_an_unused_model_changes() -> None:
     verify_certificate(certified, changed)
 
 
-def test_calibration_split_with_one_class_is_rejected() -> None:
-    table = factories.table()
-    labels = table.labels.copy()
-    labels[table.splits == "calibration"] = 2
-    one_class = PredictionTable(
-        table.members, table.classes, table.items.copy(), labels, table.splits.copy(), table.answers.copy()
-    )
-    with pytest.raises(InvalidInput, match="at least two classes, got only 'class-2'"):
-        calibrate(factories.cascade(rule="vote"), one_class, "large", EPSILON, DELTA, "loss")
-
-
 def test_empty_split_is_rejected() -> None:
     table = factories.table()
     with pytest.raises(InvalidInput, match="'calibration' has no items; available splits"):
-        calibrate(factories.cascade(), table.rows(table.splits != "calibration"), "large", EPSILON, DELTA, "loss")
+        coe.search(table.rows(table.splits != "calibration"), factories.SERVICE_S, "large", EPSILON)
 
 
 @pytest.mark.slow
@@ -190,7 +138,7 @@ def test_false_certificates_occur_in_at_most_delta_of_all_samples(items: int) ->
     def false_certificates(delta: float) -> int:
         count = 0
         for sample in samples:
-            with suppress(NothingCertified):
+            with suppress(CannotCertify):
                 certified = certify_path(path, sample, "large", epsilon, delta, claim="loss")
                 count += true_risk[certified.tiers] > epsilon
         return count
@@ -217,7 +165,7 @@ def drawn_from(population: PredictionTable, items: int, rng: np.random.Generator
 
 def test_unknown_reference_is_rejected() -> None:
     with pytest.raises(InvalidInput, match="'giant' is not in the predictions; available: small"):
-        certify_path([factories.cascade()], factories.table().split("certification"), "giant", EPSILON, DELTA)
+        coe.search(factories.table(), factories.SERVICE_S, "giant", EPSILON)
 
 
 @pytest.mark.slow

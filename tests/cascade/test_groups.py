@@ -15,7 +15,6 @@ from scipy.stats import multinomial
 
 import coe
 from coe.cascade.audit_forecast import disagreement_bound
-from coe.cascade.calibrate import NothingCertified, certify_path
 from coe.cascade.certificates import verify_certificate
 from coe.cascade.counts import PairedCounts
 from coe.cascade.evaluate import evaluate
@@ -26,6 +25,7 @@ from coe.types import Cascade, Claim, Tier
 from coe.types.cascades import GroupLosses
 from coe.types.tables import PredictionTable
 from tests.support import factories
+from tests.support.calibration import certify_path
 
 SMALL = Cascade(tiers=(Tier(members=("small",)),))
 COSTS = {"small": 1.0, "large": 50.0}
@@ -169,8 +169,6 @@ def test_a_failed_test_says_how_many_new_groups_would_be_enough() -> None:
     assert f"About {compared.new_groups:,} new groups" in compared.why_alone
     total = 200 + compared.new_groups
     assert betting_test_passes(losses(5, (5, 5, total // 100), (5, 0, total - total // 100)), 0.02, 0.1 * 0.7 * 0.05)
-    with pytest.raises(NothingCertified, match=r"About \d+ new groups"):
-        certify_path([SMALL], table([5] * 200, lost=2).split("certification"), "large", 0.02, 0.05)
 
 
 def test_gains_make_up_for_few_groups() -> None:

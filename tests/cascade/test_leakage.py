@@ -9,7 +9,6 @@ import pytest
 from hypothesis import given
 from hypothesis import strategies as st
 
-from coe.cascade.calibrate import calibrate
 from coe.cascade.certify import certify
 from coe.cascade.leakage import item_hashes
 from coe.cascade.search import search
@@ -96,12 +95,3 @@ def test_copies_of_a_request_are_new_items_in_a_sample_of_traffic() -> None:
     certify(front, table)
     with pytest.raises(InvalidInput, match="500 of 500 items"):
         certify(front, swapped(table))
-
-
-@pytest.mark.slow
-def test_calibrated_cascade_records_its_selection_items() -> None:
-    table = factories.table(n=2000)
-    certified = calibrate(factories.cascade(), table, "large", 0.05, 0.05)
-    assert calibrate(certified, table, "large", 0.05, 0.05).chosen_on == certified.chosen_on
-    with pytest.raises(InvalidInput, match="must not contain items that were used to select the cascades"):
-        calibrate(certified, swapped(table), "large", 0.05, 0.05)

@@ -6,13 +6,16 @@ import numpy as np
 import pytest
 from scipy.stats import binom
 
-from coe.cascade.calibrate import NothingCertified, certify_path
 from coe.cascade.certificates import verify_certificate
+from coe.cascade.certify import fallback_procedure
 from coe.cascade.counts import p_value
+from coe.cascade.guarantee import Guarantee
+from coe.cascade.sample_size import additional_labels
 from coe.types import Cascade, Looks, Tier
 from coe.types.seen import part_of_delta
 from coe.types.tables import PredictionTable
 from tests.support import factories
+from tests.support.calibration import certify_path
 
 DELTA = 0.05
 SIZES = (300, 340, 400, 500, 700, 1000, 1500, 2500, 5000)
@@ -73,11 +76,14 @@ def labelled(items: int, losses: int) -> PredictionTable:
 
 def test_suggested_new_labels_pass_the_next_attempt() -> None:
     small = Cascade(tiers=(Tier(members=("small",)),))
-    with pytest.raises(NothingCertified, match=r"About \d+ new certification labels") as refusal:
-        certify_path([small], labelled(300, 2), "large", 0.02, DELTA)
-    new = int(str(refusal.value).split("About ")[1].split()[0])
+    guarantee = Guarantee("large", 0.02, "loss")
+    looks = Looks().asking("first attempt")
+    (failed,) = fallback_procedure([small], labelled(300, 2), guarantee, [DELTA * part_of_delta(1)])
+    assert not failed.passed
+
+    new = additional_labels(failed, guarantee, DELTA, looks)
     grown = labelled(300 + new, 2 + round(new * 2 / 300))
-    certified = certify_path([small], grown, "large", 0.02, DELTA, looks=refusal.value.looks)
+    certified = certify_path([small], grown, "large", 0.02, DELTA, looks=looks)
     certificate = verify_certificate(certified, grown)
     assert certificate.level == pytest.approx(DELTA * part_of_delta(2))
     assert certificate.delta == DELTA

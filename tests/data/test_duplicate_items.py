@@ -10,7 +10,6 @@ import pytest
 from hypothesis import given
 from hypothesis import strategies as st
 
-from coe.cascade.calibrate import certify_path
 from coe.data.dataset import DataSet
 from coe.errors import CannotCertify, InvalidInput
 from coe.members.predict import predict
@@ -18,6 +17,7 @@ from coe.members.recorded import PredictionOptions, import_predictions
 from coe.storage.files import read_predictions, write_predictions
 from coe.types import Cascade, Member, Pool, Tier
 from coe.types.tables import SPLITS, CountedOnce, PredictionTable
+from tests.support.calibration import certify_path
 
 CODE = """
 import numpy as np
@@ -91,7 +91,7 @@ def test_copies_in_an_import_count_once_and_splits_are_drawn_among_contents(tmp_
 def test_a_question_that_was_asked_twice_counts_once(tmp_path: Path) -> None:
     (tmp_path / "questions.csv").write_text("item_id,question,gold\nq1,3 + 4?,7\nq2,3 + 5?,8\nq3,3 + 4?,7\n")
     (tmp_path / "answers.csv").write_text("item_id,m\nq1,7\nq2,8\nq3,7\n")
-    found = import_predictions("benchmarks.recorded.texts:read", tmp_path, PredictionOptions())
+    found = import_predictions("texts", tmp_path, PredictionOptions())
     assert found.table.items.tolist() == ["q1", "q2"]
     assert "1 of 3 rows are duplicates: each distinct row counts once" in found.notes
 

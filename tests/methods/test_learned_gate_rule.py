@@ -11,7 +11,6 @@ from typing import Any
 import numpy as np
 import pytest
 
-from coe.cascade.calibrate import calibrate
 from coe.cascade.certificates import verify_certificate
 from coe.cascade.contract import check_rule
 from coe.cascade.decide import decide
@@ -23,6 +22,7 @@ from coe.storage import files
 from coe.types import MISSING_VOTE, Cascade, Tier
 from coe.types.tables import Outputs
 from tests.support import factories
+from tests.support.calibration import calibrate
 
 pytest.importorskip("safetensors")
 

@@ -13,7 +13,6 @@ import pytest
 pytest.importorskip("torch")
 
 import coe
-from coe.cascade.calibrate import calibrate
 from coe.cascade.evaluate import evaluate
 from coe.errors import InvalidInput
 from coe.methods.gate_training import TrainingSettings
@@ -21,6 +20,7 @@ from coe.methods.idk_cascades import neural_gates
 from coe.methods.learned_selection import policy
 from coe.methods.stages import StagedGates, cascade_of, stages_of
 from tests.support import factories
+from tests.support.calibration import calibrate
 
 pytestmark = pytest.mark.slow
 
@@ -62,13 +62,10 @@ def test_the_same_seed_gives_the_same_file(tmp_path: Path) -> None:
 
 
 def test_items_of_the_training_certify_nothing(tmp_path: Path) -> None:
-    """Neither the cascade itself nor the front that it stands in: on these it looks better than it is."""
+    """On these, the cascade looks better than it is."""
     gated = trained(tmp_path)
     moved = replace(TABLE, splits=np.where(TABLE.splits == "train", "certification", TABLE.splits))
     front = coe.search(TABLE, {m: COSTS.get(m, 2.0) for m in TABLE.members}, "large", max_loss=0.1, extra=[gated])
     assert gated.tiers in [point.cascade.tiers for point in front.candidates]
-    for certify in (lambda: calibrate(gated, moved, "large", 0.1, 0.05), lambda: coe.certify(front, moved)):
-        with pytest.raises(
-            InvalidInput, match="must not contain items that were used to select the cascades, got 500 of"
-        ):
-            certify()
+    with pytest.raises(InvalidInput, match="must not contain items that were used to select the cascades, got 500 of"):
+        coe.certify(front, moved)

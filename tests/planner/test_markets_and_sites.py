@@ -7,7 +7,6 @@ from typing import Any
 import numpy as np
 import pytest
 
-from coe.cascade.calibrate import calibrate
 from coe.cost.model import total_usd
 from coe.errors import Infeasible, InvalidInput
 from coe.planner.candidates import dispatch_variants
@@ -26,6 +25,7 @@ from coe.types import (
     TokenRate,
 )
 from tests.support import factories, hosted_case, plan_case
+from tests.support.calibration import calibrate
 
 TABLE = factories.table(n=2000)
 SINGLE_MODEL = Cascade(tiers=(Tier(members=("large",)),))

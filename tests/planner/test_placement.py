@@ -7,7 +7,6 @@ from functools import cache
 
 import pytest
 
-from coe.cascade.calibrate import calibrate
 from coe.cascade.evaluate import evaluate, route
 from coe.cost.model import HOURS_PER_MONTH, total_usd
 from coe.errors import Infeasible, InvalidInput, Stale, Unavailable
@@ -20,6 +19,7 @@ from coe.scheduler.request import single_model_cascade
 from coe.types import BatchTiming, Cascade, Plan, Prices, Profile, Profiles, Tier
 from coe.types.cascades import ReferenceComparison
 from tests.support import factories
+from tests.support.calibration import calibrate
 from tests.support.plan_case import place
 
 

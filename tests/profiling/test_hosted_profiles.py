@@ -1,4 +1,4 @@
-"""The cost of timing hosted models: shown first, agreed to, limited, and never paid once per node type."""
+"""The cost of timing hosted models: shown first, agreed to, and never paid once per node type."""
 
 from __future__ import annotations
 
@@ -9,17 +9,16 @@ import numpy as np
 import pytest
 
 from coe.cost.fees import hosted_model
-from coe.errors import InvalidInput, Unavailable
+from coe.errors import InvalidInput
 from coe.members.base import RUNNERS, BatchReply
 from coe.profiling.hosted import BATCH_SIZES, profile_hosted
 from coe.profiling.quote import BYTES_PER_TOKEN, quotes, refuse_unlisted
-from coe.types import Member, Pool, Prices, Profile
+from coe.types import Member, Pool, Prices
 from tests.support import factories, hosted_case
 from tests.support.hosted_case import price
 
 TEXTS = np.array([["x" * 30], ["y" * 60]])
 PROMPT_TOKENS, COMPLETION_TOKENS = 10, 5
-USD_PER_CALL = (PROMPT_TOKENS * 2.0 + COMPLETION_TOKENS * 8.0) / 1e6
 
 
 def member(name: str, **options: Any) -> Member:
@@ -63,21 +62,6 @@ def test_each_is_asked_once_and_no_cluster_is_needed(tmp_path: Path, asked: dict
     found = profile_hosted(TWO, tmp_path, PRICES, TEXTS, runs=RUNS, today=factories.DAY).profiles
     assert asked == {"one": SENT, "two": SENT}
     assert [(p.member, p.accelerator) for p in found] == [("one", "API"), ("two", "API")]
-
-
-def test_the_limit_holds_while_requests_are_sent(tmp_path: Path, asked: dict[str, int]) -> None:
-    cheap = pool(member("one", max_tokens=1), member("two", max_tokens=1))  # guessed too low
-    quoted = sum(q.usd for q in quotes(cheap, tmp_path, PRICES, TEXTS, BATCH_SIZES, RUNS))
-    limit = 1.5 * SENT * USD_PER_CALL
-    assert quoted < limit < 2 * SENT * USD_PER_CALL
-    kept: list[Profile] = []
-    with pytest.raises(Unavailable, match=r"model 'two': stopped at \$"):
-        profile_hosted(cheap, tmp_path, PRICES, TEXTS, runs=RUNS, today=factories.DAY, most_usd=limit, keep=kept.append)
-    assert asked["one"] == SENT
-    assert asked["two"] * USD_PER_CALL <= limit - SENT * USD_PER_CALL + max(BATCH_SIZES) * USD_PER_CALL
-    asked.clear()
-    profile_hosted(cheap, tmp_path, PRICES, TEXTS, runs=RUNS, today=factories.DAY, known=kept)
-    assert asked == {"two": SENT}, "what was paid for is not asked again"
 
 
 def test_models_without_a_price_are_refused_with_the_file_that_should_have_it() -> None:

@@ -2,7 +2,7 @@
 
 from __future__ import annotations
 
-import tracemalloc
+from collections import defaultdict
 from functools import partial
 from pathlib import Path
 from typing import Any
@@ -14,21 +14,22 @@ import pytest
 from benchmarks.planning.small_projects import scaled_profiles
 from coe.cascade.evaluate import evaluate
 from coe.cli.main import run
+from coe.cost.model import usd_per_busy_s
 from coe.errors import InvalidInput
 from coe.project.traces import read_trace
 from coe.report.summarise import summarise
+from coe.report.sums.totals import CallTotals
 from coe.scheduler.api import plan
 from coe.simulator import verify
 from coe.simulator.arrivals import gamma, poisson, replay, stream, summary
 from coe.simulator.compiled_run import records_of, run_compiled
 from coe.simulator.figures import interval
-from coe.simulator.observed import observed
 from coe.simulator.trial import Simulation, Trial
 from coe.simulator.trial import simulate as simulation
 from coe.simulator.verify import judged, verdict
 from coe.storage import files
 from coe.types import Failures, Link, NodeLoss, Profiles, Scenario, Sites, Workload
-from coe.types.records import Answer
+from coe.types.records import Answer, BatchRun
 from coe.types.workloads import Budget
 from tests.support import factories, hosted_case, plan_case
 
@@ -162,21 +163,28 @@ def test_a_link_adds_its_round_trip() -> None:
     assert far_s - near_s == pytest.approx(0.2)
 
 
-def test_simulated_and_observed_side_by_side() -> None:
-    found = run_compiled(PLAN, PROFILES, SAMPLE, arrivals())
-    for name, (simulated, actual) in observed(PLAN, records_of(PLAN, SAMPLE, found)).beside(found.figures).items():
-        assert simulated == pytest.approx(actual, rel=1e-6), name
+def test_the_figures_of_a_run_match_its_ledger() -> None:
+    run = run_compiled(PLAN, PROFILES, SAMPLE, arrivals())
+    records = list(records_of(PLAN, SAMPLE, run))
+    answers = [record for record in records if isinstance(record, Answer)]
+    batches = [record for record in records if isinstance(record, BatchRun)]
 
+    latency_s = np.array([answer.latency_s for answer in answers])
+    assert run.figures.latency_mean_s == pytest.approx(latency_s.mean())
+    assert run.figures.latency_p50_s == pytest.approx(np.quantile(latency_s, 0.5))
+    assert run.figures.latency_p99_s == pytest.approx(np.quantile(latency_s, 0.99))
+    assert run.figures.goodput == pytest.approx(np.mean(latency_s <= PLAN.workload.latency_s))
 
-def test_what_was_observed_is_counted_without_keeping_the_records() -> None:
-    """50,000 answers would take 10 MB; a few bytes of each are kept."""
-    answers = (Answer(f"q{i}", i / 100, i / 100 + 0.05, i % 2, 1, 0.9, False) for i in range(50_000))
-    tracemalloc.start()
-    try:
-        assert observed(PLAN, answers).reach == (1.0, 0.5)
-        assert tracemalloc.get_traced_memory()[1] < 3e6
-    finally:
-        tracemalloc.stop()
+    calls = defaultdict(CallTotals)
+    for batch in batches:
+        calls[batch.tier, batch.node_type].add(batch)
+    usd = sum(totals.device_s * usd_per_busy_s(PLAN.offer(node), 1.0) for (_, node), totals in calls.items())
+    assert run.figures.usd_per_1k_usage == pytest.approx(1000 * usd / len(answers))
+
+    for tier in run.figures.tiers:
+        of_tier = [totals for (number, _), totals in calls.items() if number == tier.tier]
+        assert tier.reach == pytest.approx(np.mean([answer.tier >= tier.tier for answer in answers]))
+        assert tier.mean_batch == pytest.approx(sum(t.items for t in of_tier) / sum(t.calls for t in of_tier))
 
 
 def test_intervals_hold_the_truth_about_as_often_as_they_say() -> None:
@@ -210,7 +218,6 @@ def test_burstiness_is_the_variation_of_gaps() -> None:
             "request 3: is earlier than the previous request, got 1 s after 2 s",
         ),
         (lambda: replay(np.array([0.0, np.nan])), "not a finite number"),
-        (lambda: replay(np.array([0.0]), 0.0), "scale: must be above 0"),
         (lambda: poisson(stream(0, "a"), 0.0, 1.0), "rate: must be above 0"),
         (lambda: gamma(stream(0, "a"), 1.0, 1.0, 0.0), "burstiness: must be above 0"),
         (lambda: run_compiled(PLAN, PROFILES, SAMPLE, np.empty(0)), "arrivals: there are none"),
@@ -231,8 +238,7 @@ def test_what_the_compiled_engine_does_not_know_is_run_by_the_routers_code() -> 
     run = Trial(PLAN, PROFILES, SAMPLE, scenario).run(arrivals(duration_s=10.0), with_records=True)
     assert "t4-node #4 lost" in str(Simulation(PLAN, (run,)))
     assert summarise(PLAN, run.records).served.answered > 0
-    with pytest.raises(InvalidInput, match="does not support a scenario"):
-        Trial(PLAN, PROFILES, SAMPLE, scenario, engine="compiled")
+    assert run.engine == "router"
 
 
 @pytest.mark.slow

@@ -11,7 +11,6 @@ from typing import Any
 import numpy as np
 import pytest
 
-from coe.cascade.calibrate import certify_path
 from coe.cascade.evaluate import route
 from coe.errors import InvalidInput
 from coe.ledger import read_ledger
@@ -34,6 +33,7 @@ from coe.types import Audits, Cascade, Failures, Placement, Plan, Profiles, Scal
 from coe.types.records import Answer, Audit, Auditing, BatchRun
 from coe.types.tables import PredictionTable
 from tests.support import factories, plan_case
+from tests.support.calibration import certify_path
 
 pytestmark = pytest.mark.slow
 
@@ -283,19 +283,15 @@ def test_simulator_and_service_write_the_same_ledger(tmp_path: Path, tighten: bo
 def test_a_trial_says_what_audits_cost_and_what_they_would_show() -> None:
     trial = Trial(PLAN, PROFILES, SAMPLE, audits=RICH)
     found = Simulation(PLAN, (trial.run(came(10.0, 0)),))
-    told = found.text(breach=0.4)
+    told = found.text()
     for part in (
         f"audits of {RICH.share:g} of the early answers, for at most ${RICH.usd_per_hour:g} per hour",
         "planned  ",
         "made  ",
         "disagreement rate",
-        "a breach of 40.00% is detected after",
+        "% is detected after",
     ):
         assert part in told
-    with pytest.raises(InvalidInput, match="breach: must be above 0 and at most the fraction"):
-        found.text(breach=0.99)
-    with pytest.raises(InvalidInput, match=r"the compiled engine does not support shadow audits.*use router"):
-        Trial(PLAN, PROFILES, SAMPLE, audits=RICH, engine="compiled")
 
 
 def test_audits_that_cannot_be_are_refused_before_the_run() -> None:

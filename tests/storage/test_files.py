@@ -16,7 +16,7 @@ import pytest
 import yaml
 
 import coe
-from coe.cascade.calibrate import calibrate
+from coe.cascade.evaluate import evaluate
 from coe.errors import CoeError, InvalidInput, WrongKind
 from coe.planner.call_prices import call_prices
 from coe.storage import files, parsing
@@ -24,6 +24,7 @@ from coe.types import Cascade, Fleet, Front, Plan, Pool, Prices, Profiles, Workl
 from coe.types.servers import ServerSpeeds
 from coe.utils.plugins import import_path
 from tests.support import factories
+from tests.support.calibration import calibrate
 
 CASCADE: dict[str, Any] = {
     "kind": "cascade",
@@ -368,10 +369,8 @@ def searched() -> Front:
     return coe.search(table, costs, workload.reference, workload.max_accuracy_loss, workload.delta)
 
 
-def calibrated() -> Cascade:
-    shape, workload = files.read("cascade.yaml", Cascade), files.read("workload.yaml", Workload)
-    table = files.read_predictions("predictions.npz")
-    return calibrate(shape, table, workload.reference, workload.max_accuracy_loss, workload.delta)
+def evaluated() -> object:
+    return evaluate(files.read("cascade.yaml", Cascade), files.read_predictions("predictions.npz"))
 
 
 def planned() -> Plan:
@@ -385,7 +384,7 @@ def planned() -> Plan:
     )
 
 
-STEPS: dict[str, Callable[[], object]] = {"search": searched, "calibrate": calibrated, "plan": planned}
+STEPS: dict[str, Callable[[], object]] = {"search": searched, "evaluate": evaluated, "plan": planned}
 
 
 @pytest.fixture
@@ -453,34 +452,30 @@ def in_two_classes() -> None:
     in_file("cascade.yaml", "tiers.0.quorum", 2)()
 
 
-def one_class(labels: np.ndarray) -> np.ndarray:
-    return np.where(np.arange(len(labels)) < 2000, 3, labels)
-
-
 def no_calibration(splits: np.ndarray) -> np.ndarray:
     return np.where(splits == "calibration", "train", splits)
 
 
 TROUBLES: list[tuple[str, str, Change, int, str]] = [
     ("unknown key", "plan", in_file("workload.yaml", "latency_ms", 5), 2, "latency_ms: is not a known key"),
-    ("quorum too high", "calibrate", in_file("cascade.yaml", "tiers.0.quorum", 4), 2, "quorum 4 exceeds the tier's 3"),
+    ("quorum too high", "evaluate", in_file("cascade.yaml", "tiers.0.quorum", 4), 2, "quorum 4 exceeds the tier's 3"),
     (
         "a tier that never accepts",
-        "calibrate",
+        "evaluate",
         in_file("cascade.yaml", "tiers.0", {"members": ["small"], "rule": "score", "threshold": 1.5}),
         2,
         "it would never accept",
     ),
     (
         "a tier that always accepts",
-        "calibrate",
+        "evaluate",
         in_file("cascade.yaml", "tiers.0.quorum", ...),
         2,
         "tiers[0] always accepts, so tiers[1] is never reached",
     ),
     (
         "a tier that always accepts with two classes",
-        "calibrate",
+        "evaluate",
         in_two_classes,
         2,
         "tiers[0]: quorum 2 of 3 models always accepts with 2 classes",
@@ -489,7 +484,7 @@ TROUBLES: list[tuple[str, str, Change, int, str]] = [
     ("no profile, planning", "plan", without_profiles_of("large"), 2, "profiles: large: has no profile on any"),
     (
         "no prediction",
-        "calibrate",
+        "evaluate",
         in_file("cascade.yaml", "tiers.1.members", ["huge"]),
         2,
         "predictions: no predictions for huge; run these models on the same items",
@@ -504,7 +499,7 @@ TROUBLES: list[tuple[str, str, Change, int, str]] = [
     ("not in the pool", "plan", in_file("pool.yaml", "members.3.name", "huge"), 2, "no model is named 'large'"),
     (
         "mismatched items",
-        "calibrate",
+        "evaluate",
         in_arrays(answers=lambda a: a[:-1]),
         2,
         "answers must have shape (4000, 4), got (3999, 4); all models need the same items",
@@ -518,15 +513,7 @@ TROUBLES: list[tuple[str, str, Change, int, str]] = [
     ),
     ("negative", "search", in_arrays(probs=with_at(3, 1, 0, value=-0.5)), 2, "probabilities must not be negative"),
     ("sum", "search", in_arrays(probs=lambda p: p * np.float32(0.9)), 2, "probabilities must sum to 1"),
-    ("no calibration items", "calibrate", in_arrays(splits=no_calibration), 2, "the split 'calibration' has no items"),
     ("no items to search on", "search", in_arrays(splits=no_calibration), 2, "the split 'calibration' has no items"),
-    (
-        "one class to calibrate on",
-        "calibrate",
-        in_arrays(labels=one_class),
-        2,
-        "the calibration split must contain at least two classes, got only 'class-3'",
-    ),
     ("negative price", "plan", in_file("prices.yaml", "offers.1.usd_per_hour", -1), 2, "must be >= 0, got -1"),
     (
         "missing price",
@@ -544,7 +531,7 @@ TROUBLES: list[tuple[str, str, Change, int, str]] = [
     ),
     ("truncated", "plan", replaced("workload.yaml", "kind: workload\nversion: [1"), 2, "is not valid YAML"),
     ("truncated archive", "search", cut("predictions.npz", 500), 2, "is not a readable NPZ file"),
-    ("not YAML", "calibrate", replaced("cascade.yaml", "\x7fELF\0\1"), 2, "is not valid YAML"),
+    ("not YAML", "evaluate", replaced("cascade.yaml", "\x7fELF\0\1"), 2, "is not valid YAML"),
     ("not text", "plan", lambda: Path("pool.yaml").write_bytes(b"\xff\xfe\x00"), 2, "cannot be read as text"),
     ("wrong kind", "plan", replaced("pool.yaml", "kind: plan\n"), 2, "must be a file of kind pool, got kind 'plan'"),
     (
@@ -570,7 +557,6 @@ TROUBLES: list[tuple[str, str, Change, int, str]] = [
     ),
     ("too fast", "plan", in_file("workload.yaml", "latency_s", 0.001), 3, "the latency promise of 0.001 s"),
     ("too many", "plan", in_file("workload.yaml", "rate_per_s", 1e7), 3, "would make a plan feasible"),
-    ("too exact", "calibrate", in_file("workload.yaml", "max_accuracy_loss", 1e-4), 5, "cannot be certified at 95%"),
 ]
 
 

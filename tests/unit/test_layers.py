@@ -123,7 +123,6 @@ HEAVY = {
     "scipy.optimize": (
         "coe/planner/linear_model.py",
         "coe/profiling/roofline.py",
-        "coe/methods/temperature_scaling.py",
         "coe/project/load/subtotals.py",
     ),
     "typer": ("coe/cli/",),
