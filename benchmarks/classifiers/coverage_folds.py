@@ -1,6 +1,6 @@
 """The part of `benchmarks.classifiers.coverage` in which students are cross-validated, with fine thresholds.
 
-Each sample is divided, searched and certified as in a project with `defaults: 2`. The student is a weighted vote of
+Each sample is divided, searched and certified as in a project. The student is a weighted vote of
 the nearest training rows, so it knows all of them by heart. A certificate is wrong if any cascade that passed differs
 too often on the whole population.
 """

@@ -108,10 +108,8 @@ def measure(name: str, folder: Path, *, has_probs: bool = True) -> dict[str, obj
 
 
 def write_imagenet(folder: Path, data: Path, machines: Sequence[object]) -> Path:
-    """Write the recorded project with `defaults: 2`."""
+    """Write the recorded project, and return its folder."""
     write_recorded_project(folder, data / "vision_imagenet", models=6, machines=machines)
-    with (folder / "coe.yaml").open("a") as file:
-        file.write("defaults: 2\n")
     return folder
 
 

@@ -82,7 +82,6 @@ def photos(data: Path, folder: Path) -> Settings:
         "models": {"large": VIT | FLOAT16},
         "data": "images",
         "machines": MACHINES,
-        "preprocessing": "fast",
         "promise": LOAD | {"differs": "at most 10%", "load": "2000/s"},
     }
 
@@ -109,6 +108,5 @@ def _text_settings(model: object, promise: Settings, **data_keys: object) -> Set
         "models": {"large": model},
         "data": {"file": ROWS_FILE, "text": "text", **data_keys},
         "machines": MACHINES,
-        "tokenization": "pipelined",
         "promise": LOAD | promise,
     }

@@ -29,7 +29,6 @@ import coe
 from benchmarks.classifiers.logs_before_vllm import write_project
 from benchmarks.figures import publish
 from coe.members.embedding_store import EmbeddingStore, EncoderId, Vectors
-from coe.project.defaults import NEWEST
 
 _embed = EmbeddingStore.embed
 _widths: dict[EncoderId, int] = {}
@@ -66,7 +65,7 @@ def measure(data: Path, rows: int, students: Sequence[str]) -> dict[str, float]:
     """Check a new project, and return the CPU time and the peak memory of this process."""
     with tempfile.TemporaryDirectory() as name, patch.object(EmbeddingStore, "embed", embed_words):
         folder = Path(name)
-        write_project(folder, draw_log(data, rows), NEWEST)
+        write_project(folder, draw_log(data, rows))
         with (folder / "coe.yaml").open("a") as file:
             file.write(f"students: {list(students) or 'true'}\n")
 

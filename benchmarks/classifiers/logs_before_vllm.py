@@ -1,7 +1,7 @@
 """What the defaults of `coe check` save before an 8B model in vLLM, on each log of a real language model.
 
     python -m benchmarks.classifiers.logs_before_vllm --data FOLDER [--only LOG ...] [--rows 4000] [--splits 0 1 2]
-        [--defaults 2] [--work FOLDER] [--json OUT]
+        [--work FOLDER] [--json OUT]
 
 A project names only the server, its log, the instance types and the guarantee. The logs come from larger models, and
 are priced as if Llama 3.1 8B had written them. No server runs, so all GPU speeds are estimates.
@@ -10,8 +10,8 @@ Each split keeps up to 700 rows outside the project. The certified cascade answe
 escalations. Projects with the same texts share their embeddings, so only the first one has the time of a first check.
 Projects that the work folder has are not checked again.
 
-`defaults: 2` also limits the recall of a rare class. The main figures are without that further guarantee, and the last
-one is with it.
+A project also limits the recall of a rare class. The main figures are without that further guarantee, and the last one
+is with it.
 """
 
 from __future__ import annotations
@@ -42,7 +42,6 @@ from coe.data.dataset import DataSet
 from coe.members.embedding_store import storing_embeddings
 from coe.project.classifiers.stages.error_budget import LOOKS_FILE, SAMPLES_FILE
 from coe.project.classifiers.stages.plans import PLAN_FILE
-from coe.project.defaults import NEWEST
 from coe.project.layout import EMBEDDINGS
 from coe.scheduler.corrections import reweighted
 from coe.scheduler.request import PlanRequest
@@ -74,7 +73,7 @@ def split_log(path: Path, column: str, max_rows: int, seed: int) -> tuple[pd.Dat
     return rows.iloc[outside_rows:], rows.iloc[:outside_rows]
 
 
-def write_project(folder: Path, rows: pd.DataFrame, defaults: int) -> None:
+def write_project(folder: Path, rows: pd.DataFrame) -> None:
     """Write a project that leaves the students, the cascade and the placement to `coe`."""
     shutil.rmtree(folder, ignore_errors=True)
     folder.mkdir(parents=True)
@@ -82,7 +81,6 @@ def write_project(folder: Path, rows: pd.DataFrame, defaults: int) -> None:
     rows.to_csv(folder / "log.csv", index=False)
 
     settings = {
-        "defaults": defaults,
         "models": {"large": {"serve": VLLM, "prompt": PROMPT}},
         "data": {"file": "log.csv", "answers": "answer", "classes": sorted(set(rows["answer"].dropna()))},
         "machines": MACHINES,
@@ -159,9 +157,9 @@ def _folders(name: str, work: Path, *settings: int) -> tuple[Path, Path]:
 
 def checked_project(name: str, data: Path, work: Path) -> Path:
     """Return the project of a log's first split, which is written and checked unless it exists."""
-    folder, _ = _folders(name, work, ROWS, 0, NEWEST)
+    folder, _ = _folders(name, work, ROWS, 0)
     if not (folder / ".coe" / PLAN_FILE).exists():
-        measure(name, data, work, ROWS, 0, NEWEST)
+        measure(name, data, work, ROWS, 0)
     return folder
 
 
@@ -202,15 +200,15 @@ def copy_without_recall_limits(folder: Path) -> Path:
     return copy
 
 
-def measure(name: str, data: Path, work: Path, max_rows: int, seed: int, defaults: int) -> dict[str, object]:
+def measure(name: str, data: Path, work: Path, max_rows: int, seed: int) -> dict[str, object]:
     """Return the figures of one split of a log."""
     file, column = LOGS[name]
-    folder, embeddings = _folders(name, work, max_rows, seed, defaults)
+    folder, embeddings = _folders(name, work, max_rows, seed)
     inside, outside = split_log(data / file, column, max_rows, seed)
 
     check_s = math.nan
     if not (folder / ".coe" / PLAN_FILE).exists():
-        write_project(folder, inside, defaults)
+        write_project(folder, inside)
         check_s = run_check(folder, embeddings)
 
     as_written = overall = price_outside(folder, outside, embeddings)
@@ -230,16 +228,13 @@ def main() -> None:
     parser.add_argument("--only", nargs="+", choices=list(LOGS), default=list(LOGS), metavar="LOG")
     parser.add_argument("--rows", type=int, default=ROWS, help="the most rows of a project")
     parser.add_argument("--splits", type=int, nargs="+", default=[0, 1, 2], help="their seeds")
-    parser.add_argument("--defaults", type=int, default=NEWEST)
     parser.add_argument("--work", type=Path, default=WORK, help="the folder for the projects")
     parser.add_argument("--json", metavar="OUT")
     args = parser.parse_args()
 
     work = args.work.resolve()
     with quiet_solver():
-        rows = [
-            measure(name, args.data, work, args.rows, seed, args.defaults) for name in args.only for seed in args.splits
-        ]
+        rows = [measure(name, args.data, work, args.rows, seed) for name in args.only for seed in args.splits]
 
     means = pd.DataFrame(rows).groupby("log", sort=False).mean(numeric_only=True).reset_index()
     rows += means.assign(split="mean", cascade="").to_dict("records")

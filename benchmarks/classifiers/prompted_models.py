@@ -126,7 +126,7 @@ def measure_agreement(data: Path, only: str) -> Iterator[dict[str, object]]:
         "SmolLM2, no chat": (without_chat, SENTIMENTS, reviews["text"].tolist()),
         "SmolLM2, 10 intents": (of_smol, intents[10:20], questions[:COMPARED_ROWS]),
         "Flan-T5, init": (of_flan, SENTIMENTS, reviews["text"].tolist()),
-        "Flan-T5, 10 intents": (of_flan | {"decoding": None}, intents[10:20], questions[:COMPARED_ROWS]),
+        "Flan-T5, 10 intents": (of_flan | {"decoding": "likelihood"}, intents[10:20], questions[:COMPARED_ROWS]),
     }
     for name, (entry, words, texts) in cases.items():
         if not re.search(only, name):
@@ -161,7 +161,7 @@ def speed_cases(intents: list[str]) -> dict[str, tuple[Entry, list[str]]]:
         "two words": (plain, ["card", "other"]),
         "policy": (plain | {"system": policy(intents)}, ["card", "other"]),
         "77 names": (plain, intents),
-        "77 names, in full": (plain | {"decoding": None}, intents),
+        "77 names, in full": (plain | {"decoding": "likelihood"}, intents),
     }
 
 
@@ -231,7 +231,7 @@ def measure_speed(data: Path, only: str, vllm: str | None) -> Iterator[dict[str,
     vllm_ms = {}
     if vllm:
         with vllm_server(vllm) as (url, clock):
-            greedy = {name: case for name, case in cases.items() if case[0]["decoding"]}
+            greedy = {name: case for name, case in cases.items() if case[0]["decoding"] == "greedy"}
             vllm_ms = {name: time_text_ms(partial(ask_vllm, url, *case), clock, texts) for name, case in greedy.items()}
 
     first_ms = next(iter(ours_ms.values()))

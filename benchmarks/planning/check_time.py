@@ -5,8 +5,7 @@
 The figures are CPU seconds of the whole command, with its imports. The starter is the project of `coe init`, with a
 large model that takes no time to run. The others have made-up models with given timings. Those with a number of rows
 and the searched ones search their cascade, and the rest have a written one. The starter and the searched projects are
-checked three times: first, unchanged, and after an edit of the load. This checkout runs with and without
-`lazy_advice`.
+checked three times: first, unchanged, and after an edit of the load.
 
 With `--imagenet`, the searched projects replay real models instead; see `benchmarks.planning.recorded_project`.
 """
@@ -177,18 +176,13 @@ def check_s(checkout: Path, project: Path) -> float | None:
     return round(after.children_user + after.children_system - before.children_user - before.children_system, 1)
 
 
-def measure(
-    name: str, write: Callable[[Path], object], checkout: Path, *, is_lazy: bool = False
-) -> Iterator[tuple[str, object, object]]:
+def measure(name: str, write: Callable[[Path], object], checkout: Path) -> Iterator[tuple[str, object, object]]:
     """Yield the name, the CPU seconds and the plan's hourly rent for each check of a project."""
     with tempfile.TemporaryDirectory() as temporary:
         folder = Path(temporary, "project")
         write(folder)
 
         settings = folder / "coe.yaml"
-        settings.write_text(re.sub(r"(?m)^defaults:.*\n", "", settings.read_text()))  # earlier releases lack the key
-        if is_lazy:
-            settings.write_text(f"{settings.read_text()}lazy_advice: true\n")
 
         def check(case: str) -> tuple[str, object, object]:
             seconds = check_s(checkout, folder)
@@ -215,17 +209,17 @@ def main() -> None:
     parser.add_argument("--json", metavar="OUT")
     args = parser.parse_args()
 
-    checkouts = {"lazy": ROOT, "this": ROOT}
+    checkouts = {"this": ROOT}
     if args.against:
         checkouts["other"] = args.against.resolve()
-    for checkout in set(checkouts.values()):
+    for checkout in checkouts.values():
         next(measure("starter", write_quick_starter, checkout))  # compiles the modules, the search and the simulator
 
     projects = recorded_projects(args.imagenet) if args.imagenet else {name: PROJECTS[name] for name in args.only}
     rows: dict[str, dict[str, object]] = {}
     for name, write in projects.items():
         for label, checkout in checkouts.items():
-            for case, seconds, usd_per_hour in measure(name, write, checkout, is_lazy=label == "lazy"):
+            for case, seconds, usd_per_hour in measure(name, write, checkout):
                 print(f"{case}, {label}: {seconds} s", file=sys.stderr)
                 rows.setdefault(case, {"project": case}).update({f"{label}, s": seconds, f"{label}, $/h": usd_per_hour})
     publish("check_time", list(rows.values()), args.json)

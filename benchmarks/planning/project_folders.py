@@ -79,6 +79,5 @@ def _settings(project: SmallProject) -> dict[str, Any]:
         "data": "rows.csv",
         "machines": [{name_of(o): o.model_dump(include=keys, exclude_none=True)} for o in project.prices.offers],
         "promise": promise,
-        "extra_routers": True,
-        "service": {"scaling": project.load is not None},
+        "service": {"scaling": project.load is not None, "access": {"anyone": True}},  # access allows several routers
     }

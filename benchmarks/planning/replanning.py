@@ -1,9 +1,8 @@
 """Operate drawn projects for 30 virtual days with the guide's nightly job.
 
-    python -m benchmarks.planning.replanning [--job nightly|trial|auto|0.9.0] [--projects 50] [--results FILE]
+    python -m benchmarks.planning.replanning [--job nightly|trial|auto] [--projects 50] [--results FILE]
 
-`trial` also measures each type that a check names, and `auto` adds `target_utilization: auto`. For `0.9.0`, copy
-`benchmarks/planning/{replanning,misestimated,nightly_job_0_9,resumable}.py` into a checkout of that release.
+`trial` also measures each type that a check names, and `auto` adds `target_utilization: auto`.
 
 Each project has two or three GPU types. Its true times per call and per item are 0.4 to 2.5 times the estimates. An
 hour is scaled up from a short simulation, which equal hours of the same fleet share. A new fleet is there at once.
@@ -19,12 +18,12 @@ from contextlib import suppress
 from copy import deepcopy
 from dataclasses import replace
 from functools import partial
-from importlib import import_module
 from statistics import fmean
 from typing import Any
 
 from benchmarks.figures import publish
 from benchmarks.planning.misestimated import DAYS, LOAD_TEST, Conditions, Hour, draw_month, draw_project
+from benchmarks.planning.nightly_job import NightlyJob
 from benchmarks.planning.resumable import Row, add_resume_arguments, run_seeds
 from coe.cli.console import quiet_solver
 from coe.errors import Infeasible
@@ -35,7 +34,7 @@ from coe.types import Plan
 from coe.types.observations import Observations
 from coe.types.sums import HOUR_S
 
-JOBS = ("nightly", "trial", "auto", "0.9.0")
+JOBS = ("nightly", "trial", "auto")
 JOB_HOUR = 3
 LOAD_TEST_S = 1200.0
 WEEK_HOURS = 7 * 24
@@ -55,8 +54,7 @@ class Operation:
         self.month = draw_month(seed)
         self._revision = 0
 
-        module = import_module(f"benchmarks.planning.nightly_job{'_0_9' if job == '0.9.0' else ''}")
-        self.job = module.NightlyJob(self.project, self._versions())
+        self.job = NightlyJob(self.project, self._versions())
 
         self._plans: dict[Hashable, Plan] = {}
         self._targets: dict[str, dict[str, float]] = {}

@@ -1,7 +1,7 @@
 """Plans seeded projects for `benchmarks.planning.release_prices`, with whichever checkout of coe is on the path.
 
-It reads one `Job` per line of its input, and prints one `Priced` for each, both as JSON. Earlier releases run this
-file, so it imports only what release 0.10.0 has.
+It reads one `Job` per line of its input, and prints one `Priced` for each, both as JSON. The other checkout runs this
+file, so it may import only what both have.
 """
 
 from __future__ import annotations

@@ -3,7 +3,7 @@
     python -m benchmarks.planning.text_costs --data DATA [--folder FOLDER] [--only NAME ...] [--json OUT]
 
 Each project is certified and planned as by `coe check`, once in float32 and once in float16. Within a row, the cascade
-and the large model have the same precision, tokenization and instance types. GPU speeds are estimates. The first run
+and the large model have the same precision and instance types. GPU speeds are estimates. The first run
 takes about half an hour of one core, and `--folder` keeps its predictions for later runs.
 """
 
@@ -117,7 +117,7 @@ def _reviews(data: Path) -> pd.DataFrame:
     return reviews[["text", "label"]].drop_duplicates("text")
 
 
-def write_project(name: str, precision: str, data: Path, parent: Path, tokenization: str) -> Path:
+def write_project(name: str, precision: str, data: Path, parent: Path) -> Path:
     """Write a project's files, and return its folder."""
     folder = parent / f"{name}-{precision}"
     folder.mkdir(parents=True, exist_ok=True)
@@ -125,8 +125,6 @@ def write_project(name: str, precision: str, data: Path, parent: Path, tokenizat
     settings = PROJECTS[name](data, folder, precision)
     settings["machines"] = list(MACHINES)
     settings["promise"] |= {"p99": P99, "load": f"{RATES_PER_S[0]}/s"}
-    if tokenization != "inline":
-        settings["tokenization"] = tokenization
 
     (folder / "coe.yaml").write_text(yaml.safe_dump(settings, sort_keys=False), encoding="utf-8")
     return folder
@@ -185,7 +183,6 @@ def main() -> None:
     parser.add_argument("--data", type=Path, required=True, help="holds text_teachers and text_headlines")
     parser.add_argument("--folder", type=Path, help="keeps the projects (default: a temporary folder)")
     parser.add_argument("--only", nargs="+", choices=list(PROJECTS), default=list(PROJECTS))
-    parser.add_argument("--tokenization", choices=["pipelined", "inline"], default="pipelined")
     parser.add_argument("--json", metavar="OUT")
     args = parser.parse_args()
 
@@ -193,7 +190,7 @@ def main() -> None:
     with tempfile.TemporaryDirectory() as temporary:
         for name in args.only:
             for precision in PRECISIONS:
-                folder = write_project(name, precision, args.data, args.folder or Path(temporary), args.tokenization)
+                folder = write_project(name, precision, args.data, args.folder or Path(temporary))
                 rows += rents(folder)
     publish("text_costs", rows, args.json)
     publish("tokenizing", list(tokenizing_times(args.data)), None)

@@ -99,7 +99,7 @@ def write_project(folder: Path, settings: Mapping[str, Any], scaling: Mapping[st
         "cascade": [{"ask": ["small"], "answer_if": "confidence >= 0.9"}, "large"],
         "placement": {"small": {"machine": f"aws/{T4}", "share": 1, "batch_size": 1}},
         "promise": {"accuracy": "within 2% of large", "p99": f"{SLO_S} s", "load": f"{PEAK_PER_S}/s"},
-        "service": {"scaling": {"max_replicas": None, **scaling}},
+        "service": {"scaling": dict(scaling) or True},
     }
     for key, value in settings.items():
         keys[key] = keys.get(key, {}) | value if isinstance(value, dict) else value

@@ -36,7 +36,7 @@ def write_commit(commit: Path, port: int) -> None:
     commit.mkdir()
     write_project(commit, port)
 
-    settings = yaml.safe_load((commit / "coe.yaml").read_text()) | {"lazy_advice": True}
+    settings = yaml.safe_load((commit / "coe.yaml").read_text())
     settings["timings"]["recurrent"]["L4"] = settings["timings"]["recurrent"]["T4"]
     settings["placement"] = {
         "conv": {"machine": "T4", "share": 1},

@@ -1,4 +1,3 @@
-defaults: 2
 models:
   logistic:  logistic.skops
   conv:      {torch: "models:conv", weights: conv.safetensors}

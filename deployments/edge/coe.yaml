@@ -1,4 +1,3 @@
-defaults: 2
 models: {linear: linear.skops, bayes: bayes.skops, network: network.skops, large: large.skops}
 data: images.npz                                # labeled images of 32 x 32 pixels, not used in training
 cascade:                                        # escalate only when the small models disagree

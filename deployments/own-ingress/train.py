@@ -47,7 +47,6 @@ def main() -> None:
     }
     project = coe.Project.create(
         Path(__file__).with_name("digits-api"),
-        defaults=2,
         models=models,
         data=DataLoader(TensorDataset(*rows[TRAINING_ROWS:]), batch_size=64),
         preprocess=prepare,

@@ -1,4 +1,3 @@
-defaults: 2
 models:
   mobilenet: {transformers: timm/mobilenetv3_large_100.ra_in1k, revision: 96f46a1c52932f27492dff66c72378eb99b443a7}
   efficientnet: {transformers: timm/efficientnet_b0.ra_in1k, revision: 1b5383e5f79cc0f7fc067e372f8f26a5fa73f26a}

@@ -1,4 +1,3 @@
-defaults: 2
 models:
   words:  words.skops                           # scikit-learn pipelines that map a text to one of 77 intents
   pairs:  pairs.skops

@@ -1,4 +1,3 @@
-defaults: 2
 models:
   distilbert:
     transformers: distilbert/distilbert-base-uncased-finetuned-sst-2-english

@@ -34,7 +34,7 @@ from benchmarks.datasets.llm_prices import PRICES, PRICES_PATH
 from benchmarks.datasets.tokenizer import VOCABULARY, VOCABULARY_PATH, Tokenizer
 from benchmarks.gateway.recorded_replies import read_sets
 from benchmarks.planning.hardware import YARDSTICK, gunzipped_rows, hardware, imagenet_throughputs
-from benchmarks.recorded import topk
+from coe.members.recorded import topk
 from coe.members.recorded.common import PredictionOptions
 
 TIMM_FILE = {

@@ -33,7 +33,7 @@ from tests.support.published_data import DATA, needs_data, skip_without
 ROOT = Path(__file__).parents[2]
 SAMPLES = ROOT / "tests/samples"
 SNAPSHOT = ROOT / "coe/cost/prices.json"
-CLOUDS = "benchmarks.recorded.cloud_prices:read"
+CLOUDS = "coe.cost.sources.cloud_vm:read"
 NO_PROVIDER = (CLOUDS, "fullstack", "litellm")
 """Kinds whose files say whose prices they hold."""
 

@@ -1,6 +1,6 @@
 """One disturbance of a served plan, on the real router in virtual time.
 
-Release 0.10.0 can run this file too: it reads pickled cases from the standard input, and prints their outcomes.
+Another checkout can run this file too: it reads pickled cases from the standard input, and prints their outcomes.
 """
 
 from __future__ import annotations
