@@ -86,9 +86,10 @@ def deployment_options(where: str, entry: Mapping[str, Any], common_keys: tuple[
 
 
 def with_corrected_reading(member: Member, pool: Pool) -> Member:
-    """Give a new `version` to a deployment whose stored answers are inverted, so that they are collected again.
+    """Add a suffix to the `version` of a deployment whose `output` names the first of two classes.
 
-    Up to release 0.9.0, the number under the first of two classes was read as the probability of the second.
+    Answers that are stored without the suffix are inverted, because they took that number for the probability of the
+    second class. The suffix is part of the model's fingerprint, so they are collected again.
     """
     if not member.traits.is_deployment or member.score is not None or pool.labels or len(pool.classes) != 2:
         return member

@@ -1,4 +1,4 @@
-"""The kinds and options of `coe import` that release 0.1.0 had."""
+"""`coe import` with recorded texts, price lists and MLPerf results."""
 
 import shutil
 from pathlib import Path
@@ -6,9 +6,24 @@ from pathlib import Path
 import pytest
 
 import coe
+from coe.cli.main import run
 from tests.members.recorded_case import texts
 
 SAMPLES = Path(__file__).parents[1] / "samples"
+
+
+@pytest.fixture
+def command(tmp_path, monkeypatch, capsys):
+    """Return a function that runs a command in an empty folder, checks its exit code and returns its output."""
+    monkeypatch.chdir(tmp_path)
+
+    def run_command(line, exit_code=0):
+        actual = run(line.split())
+        output = capsys.readouterr()
+        assert actual == exit_code, output.err
+        return output.err if exit_code else output.out
+
+    return run_command
 
 
 def test_predictions_are_imported_with_their_costs(command):
