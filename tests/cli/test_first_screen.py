@@ -42,7 +42,7 @@ def test_init_writes_a_short_file_with_a_name_and_the_defaults(tmp_path, options
 def test_a_script_can_append_the_keys_that_earlier_starters_lacked(tmp_path):
     assert run(["init", str(tmp_path)]) == 0
     with (tmp_path / "coe.yaml").open("a") as file:
-        file.write("name: shop\nservice: {port: 8001}\ncascade: [first, large]\nlazy_advice: true\n")
+        file.write("name: shop\nservice: {port: 8001}\ncascade: [first, large]\n")
 
     assert read_project(tmp_path).name == "shop"
 

@@ -32,7 +32,7 @@ def test_a_class_label_keeps_its_indices_and_has_no_class_minus_one(tmp_path: Pa
     assert "2 rows excluded: their label is -1" in str(data.found)
 
 
-def test_names_do_not_replace_the_indices_that_earlier_releases_answered(tmp_path: Path) -> None:
+def test_names_do_not_replace_the_indices_of_a_single_parquet_file(tmp_path: Path) -> None:
     data = read_data(exported(tmp_path, [1, 0], ["negative", "positive"]))
     assert (data.classes, data.y.tolist()) == (("0", "1"), [1, 0])
 
