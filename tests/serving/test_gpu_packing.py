@@ -14,8 +14,8 @@ import pytest
 from coe.cluster.nodes import Node
 from coe.router.balancing import ROUTER
 from coe.router.preemption import Resident
-from coe.serving.gpu_layout import gpus_of
-from coe.serving.gpu_packing import START_S, GpuPacking, GpuReservation, GpuUsage
+from coe.serving.gpu_layout import GpuReservation, gpus_of
+from coe.serving.gpu_packing import START_S, GpuPacking, GpuUsage
 from coe.simulator.virtual_clock import run_virtually
 from coe.utils.private_controller import LeavingNodes
 from tests.support import report_case
