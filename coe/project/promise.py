@@ -14,7 +14,6 @@ from pydantic import (
     model_validator,
 )
 
-from coe.errors import InvalidInput, Problem
 from coe.project.by_class import AUTO, ClassLimits
 from coe.project.load.settings import LoadSettings, parse_load
 from coe.project.quantities import seconds, share, usd_per_period
@@ -172,6 +171,22 @@ class Promise(FrozenModel):
         return bool(self.each_class) and self.each_class != AUTO
 
     @property
+    def limits_loss(self) -> bool:
+        """Whether `accuracy` or `differs` is a limit. With a budget, only a stated one is."""
+        return self.budget is None or self._states_loss_limit
+
+    @property
+    def latency_s(self) -> float:
+        """The latency SLO, at whichever percentile it is given."""
+        ((_, latency_s),) = self._latencies()
+        return latency_s
+
+    @property
+    def initial_utilization(self) -> float:
+        """`target_utilization` as a number. That of `auto` holds until the service has measured a model."""
+        return DEFAULT_UTILIZATION if self.target_utilization == "auto" else self.target_utilization
+
+    @property
     def _states_loss_limit(self) -> bool:
         return self.differs is not None or bool(self.accuracy.model_fields_set - {"of"})
 
@@ -180,25 +195,17 @@ class Promise(FrozenModel):
         limits = ((quantile, getattr(self, key)) for key, quantile in LATENCIES.items())
         return [(quantile, limit) for quantile, limit in limits if limit is not None]
 
-    def workload(
-        self, reference: str, max_class_loss: dict[str, float] | None = None, peak_per_s: float | None = None
-    ) -> Workload:
+    def workload(self, reference: str, peak_per_s: float, max_class_loss: dict[str, float] | None = None) -> Workload:
         """Return the requirements in the planner's form.
 
         Args:
             reference: The reference model.
+            peak_per_s: The peak load, which may have to be read from the file of `load`.
             max_class_loss: `each_class`, with the class names of the data.
-            peak_per_s: The peak load; required if `load` is a file.
         """
-        rate_per_s = peak_per_s or self.load
-        if rate_per_s is None:
-            raise InvalidInput(
-                Problem("promise.load", "is a file", remedy="use the project's `workload()`, which reads it")
-            )
-
         ((quantile, latency_s),) = self._latencies()
         return Workload(
-            rate_per_s=rate_per_s,
+            rate_per_s=peak_per_s,
             latency_s=latency_s,
             latency_quantile=quantile,
             reference=reference,
@@ -208,7 +215,7 @@ class Promise(FrozenModel):
             is_label_free=self.differs is not None,
             max_class_loss=max_class_loss,
             delta=round(1 - self.confidence, 12),
-            target_utilisation=DEFAULT_UTILIZATION if self.target_utilization == "auto" else self.target_utilization,
+            target_utilisation=self.initial_utilization,
             on_demand_floor=1 - self.spot,
             survive_node_loss=self.survive_node_loss,
             router_replicas=2 if self.survive_node_loss else 1,

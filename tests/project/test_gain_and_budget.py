@@ -94,7 +94,7 @@ def promises_met(opened):
 
 
 def promise(**keys):
-    return Promise.model_validate({"p99": "1 s", "load": "1/s", **keys}).workload("large")
+    return Promise.model_validate({"p99": "1 s", "load": "1/s", **keys}).workload("large", 1.0)
 
 
 @pytest.mark.parametrize(

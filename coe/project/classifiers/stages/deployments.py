@@ -238,8 +238,8 @@ class Deployments:
 
     def _requirements(self) -> tuple[float, float]:
         """Return the latency SLO and the target utilization."""
-        workload = promise_settings(self._project).workload(self._project.file.reference, peak_per_s=1.0)
-        return workload.latency_s, workload.target_utilisation
+        promise = promise_settings(self._project)
+        return promise.latency_s, promise.initial_utilization
 
     # --- Prices -------------------------------------------------------------------------------------------------------
 

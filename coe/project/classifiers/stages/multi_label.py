@@ -247,7 +247,7 @@ def _with_reference(promise: Promise | None, model: str) -> str:
     if promise is not None and promise.differs is not None:
         return f"differs: at most {100 * promise.differs.at_most:g}% from {model}"
 
-    if promise is not None and not promise.workload(model, peak_per_s=1.0).limits_loss:
+    if promise is not None and not promise.limits_loss:
         return f"accuracy: {{of: {model}}}"
 
     max_loss = 0.01 if promise is None else promise.accuracy.max_loss

@@ -70,7 +70,7 @@ class Requirements:
         reference = file.reference
         if reference == BEST:
             reference = most_accurate(self._predictions.table().split(SPLIT))
-        workload = promise.workload(reference, self._max_recall_losses(), promise.load or self.load.peak_per_s)
+        workload = promise.workload(reference, promise.load or self.load.peak_per_s, self._max_recall_losses())
 
         changes: dict[str, object] = {
             "router_s_per_query": file.service.router_time,

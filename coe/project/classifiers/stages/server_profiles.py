@@ -107,7 +107,7 @@ class ServerProfiles:
             rule = f"has no node on which {self.member.name} can be benchmarked"
             raise InvalidInput(Problem("--measure", rule, address, f"start Ray on one node of {wanted}"))
 
-        within_s = promise_settings(self.project).workload(self.member.name, None, 1.0).latency_s
+        within_s = promise_settings(self.project).latency_s
         for option in _fewest_gpus(present):
             there = None if address == HERE else address
             measure_server(self.project, option, there, within_s, lambda line: announce(self.project, line))
