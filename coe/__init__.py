@@ -24,7 +24,7 @@ from __future__ import annotations
 from importlib import import_module
 from typing import TYPE_CHECKING, Any
 
-from coe.releases.modules import install
+from coe.storage.moved_modules import install
 
 install()
 

@@ -176,7 +176,7 @@ def _cloud(offer: Offer) -> str:
 
 
 def _with_usable_memory(offer: Offer) -> Offer:
-    """Limit an offer's GPU memory to the device's. Lists that earlier releases imported have 16 GiB for a T4."""
+    """Limit an offer's GPU memory to the device's. A price list may have the nominal size, such as 16 GiB for a T4."""
     kind = accelerators.find(offer.accelerator)
     if kind is None or offer.accelerator_memory_gib <= kind.memory_gib:
         return offer

@@ -56,7 +56,7 @@ def call_fee_usd(plan: Plan, placement: Placement) -> float:
     if placement.link_traffic is not None:
         return placement.link_traffic.usd
 
-    link = plan.link(placement)  # A plan of an earlier release has only its links.
+    link = plan.link(placement)  # Without `link_traffic`, the link's own figures count.
     if link is None or plan.workload.sites is None:
         return 0.0
     return egress_usd(plan.workload.sites, link)

@@ -45,7 +45,7 @@ def invoice_exemption(before: FleetCost, after: FleetCost, max_increase: float) 
 
 
 def _charges_usd_per_hour(fleet: FleetCost, current: FleetCost) -> float:
-    """Price a fleet's disks and addresses as the current one does. Plans up to 0.8.0 lack the user's own prices."""
+    """Price a fleet's disks and addresses as the current one does, so that both have the user's own prices."""
 
     def kind(offer: Offer) -> tuple[object, ...]:
         return offer.provider, offer.paid, offer.part_of, offer.machine_share

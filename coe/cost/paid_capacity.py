@@ -7,12 +7,12 @@ from __future__ import annotations
 
 from collections.abc import Iterable, Mapping, Sequence
 
+from coe.storage.migrations.plans import idle_node_type
 from coe.types import CostLine, Offer, Plan
 from coe.types.hardware import ALWAYS_PAID
 
 RESERVED_SUFFIX = "-reserved"
 IDLE_UNIT = "idle node-h"
-_IDLE_PREFIX = "paid, unused: "
 
 
 def may_be_paid(offer: Offer) -> bool:
@@ -52,7 +52,7 @@ def idle_lines(offers: Iterable[Offer], nodes: Mapping[str, int]) -> tuple[CostL
     for offer in offers:
         idle = (offer.quota or 0) - nodes.get(offer.node_type, 0)
         if offer.paid and idle > 0:
-            name = _IDLE_PREFIX + offer.node_type
+            name = f"paid, unused: {offer.node_type}"
             usd = offer.usd_per_hour
             lines.append(
                 CostLine(
@@ -70,9 +70,7 @@ def idle_lines(offers: Iterable[Offer], nodes: Mapping[str, int]) -> tuple[CostL
 def idle_nodes(plan: Plan) -> dict[str, int]:
     """Return the paid nodes that a plan does not use, by instance type."""
     lines = (line for line in plan.allocation_lines if line.unit == IDLE_UNIT)
-
-    # In a plan of release 0.8.0 or earlier, only the line's name has the instance type.
-    return {line.idle_node_type or line.name.removeprefix(_IDLE_PREFIX): round(line.quantity) for line in lines}
+    return {idle_node_type(line): round(line.quantity) for line in lines}
 
 
 def idle_usd_per_hour(plan: Plan) -> float:

@@ -11,5 +11,5 @@ A chat completion passes through these modules in order:
 
 `service` holds the routes that `config` describes, and `app` is the Ray Serve application. `exchange` is one HTTP
 request and its response, `protocols` translates Anthropic's protocol and the Responses API, `replication` shares state
-between gateways, and `page` and `metrics` show the figures.
+between gateways, `migrations` updates stored state, and `page` and `metrics` show the figures.
 """

@@ -24,6 +24,7 @@ from coe.errors import InvalidInput, Problem
 from coe.gateway.routes.config import Route, route_from
 from coe.servers.status import ServerStatus
 from coe.storage import files
+from coe.storage.migrations.project_file import migrate_route
 from coe.types import Access, FrozenModel, LedgerLimits, Name, NotNegative, Positive, TokenPrice
 from coe.types.base import ExtendedModel
 from coe.types.redis_address import RedisAddress
@@ -121,7 +122,7 @@ class GatewayConfig(ExtendedModel):
     added: ClassVar = ("rental",)
 
     models: dict[Name, LanguageModel] = Field(default_factory=dict)
-    routes: dict[str, dict[str, Any]] = Field(default_factory=dict)
+    routes: dict[str, Annotated[dict[str, Any], AfterValidator(migrate_route)]] = Field(default_factory=dict)
     """The model's name that applications send -> an entry for `coe.gateway.routes.config.route_from`. Requests without a route go
     to the provider of the first route's expensive model."""
     rental: Rental | None = None

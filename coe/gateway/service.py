@@ -15,7 +15,7 @@ from typing import TypeVar
 
 from coe.cost.hosted import publisher_of
 from coe.errors import InvalidInput, Unavailable
-from coe.gateway import deprecations
+from coe.gateway import deprecations, migrations
 from coe.gateway.access.clients import Client, ClientList, Refused
 from coe.gateway.accounting.billing import Billing
 from coe.gateway.accounting.in_flight_calls import left_behind
@@ -83,8 +83,8 @@ class GatewayService:
         self._last_days: dict[str, date] = {}
         self._writing: asyncio.Task[None] | None = None
         self._leaving: set[asyncio.Task[None]] = set()
-        if (folder := self._folder("routes", config)) is not None:
-            _name_by_route(Path(folder))
+        if config.folder is not None:
+            migrations.rename_states(Path(config.folder), lambda text: state_name(RouteState.read(text).route.name))
         if config.routes:
             self.configure(config)
 
@@ -313,8 +313,7 @@ def _record_result(state: RouteState, model: str, failure: Failure | None) -> No
 
 def _salt(folder: Path, store: Store) -> bytes:
     """The salt for hashing clients' keys, so that a client has the same name after a restart, and at all gateways."""
-    before = folder / "salt"  # of release 0.2.0
-    own = before.read_bytes() if before.exists() else secrets.token_bytes(16)
+    own = migrations.unshared_salt(folder) or secrets.token_bytes(16)
     try:
         store.replace(SALT, None, own.hex())
         found = store.read(SALT)
@@ -341,14 +340,3 @@ def state_name(route: str) -> str:
     if readable != route.lower():
         readable += f"~{hashlib.sha256(route.encode()).hexdigest()[:8]}"
     return f"routes/{readable}.json"
-
-
-def _name_by_route(folder: Path) -> None:
-    """Give each state the file of the route that it names. Up to release 0.2.0 several routes could have the same file."""
-    for path in sorted(folder.glob("*.json")):
-        try:
-            right = folder.parent / state_name(RouteState.read(path.read_text(encoding="utf-8")).route.name)
-            if not right.exists():
-                path.rename(right)
-        except (OSError, ValueError) as error:
-            log.error("%s cannot be read: %s", path, error)

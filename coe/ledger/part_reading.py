@@ -16,7 +16,8 @@ import orjson
 
 from coe.errors import InvalidInput, Problem, WrongKind
 from coe.ledger.lines import READABLE, Deleted, End, LostRecords, number_in, understood
-from coe.types.records import BatchRun, Record
+from coe.storage.migrations.ledgers import migrate_record, plan_named_by
+from coe.types.records import Record
 
 END = b'["E"'
 """The beginning of the last line of a closed file."""
@@ -77,14 +78,7 @@ class PartReader:
                 self.deleted.append(entry)
             else:
                 self.held += 1
-                yield entry if self.version > 2 else _renewed(entry)
-
-
-def _renewed(record: Record) -> Record:
-    """An old record in today's form: calls that never began used to be recorded as cancelled ones without busy time."""
-    if isinstance(record, BatchRun) and record.status == "cancelled" and record.busy_s == 0:
-        return record._replace(status="skipped")
-    return record
+                yield migrate_record(entry, self.version)
 
 
 def opened(path: Path) -> PartReader | None:
@@ -104,7 +98,7 @@ def opened(path: Path) -> PartReader | None:
         raise InvalidInput(Problem(f"{path}:1: started_s", "must be a number", str(started_s)))
     return PartReader(
         path,
-        str(header.get("plan")),
+        plan_named_by(header, path),
         number_in(header, "part", 1),
         number_in(header, "records_before", 0),
         version,
@@ -127,7 +121,7 @@ def plan_in(path: Path) -> str | None:
     except (OSError, InvalidInput):
         return None  # the reader of the whole file reports what is wrong with it
     header = _parsed(path, 1, line) if is_whole else None
-    return str(header.get("plan")) if isinstance(header, dict) else None
+    return plan_named_by(header, path) if isinstance(header, dict) else None
 
 
 def deleted_by(path: Path) -> Iterator[Deleted]:

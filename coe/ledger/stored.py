@@ -220,7 +220,7 @@ class StoredLedger:
     def secure(self, number: int) -> bool:
         """Bring the sums up to the end of a file of lines that is to be deleted: a killed writer may have left them behind.
 
-        False where they are damaged, so that the lines are needed. A ledger of an earlier release has no sums, and gets none.
+        False where they are damaged, so that the lines are needed. A ledger without sums gets them only if its header has a name.
         """
         if not self.sums and not (self.header.name and 1 in self.lines):
             return True

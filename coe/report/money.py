@@ -17,6 +17,7 @@ from coe.cost.node_room import model_vcpus
 from coe.cost.paid_capacity import IDLE_UNIT, idle_usd_per_hour
 from coe.errors import Command
 from coe.report.replay import replay_rent
+from coe.storage.migrations.plans import unrecorded_fees_usd_per_hour
 from coe.types import Baseline, FrozenModel, Plan, PlannedNodes, PredictedCost
 from coe.types.base import ExtendedModel
 from coe.types.loads import LoadCurve, Month, MonthCost, RentSteps
@@ -279,16 +280,9 @@ def single_usd_per_hour_at(plan: Plan, rate_per_s: float | None = None) -> float
 
 def single_fees_usd_per_hour(plan: Plan) -> float:
     """Return the part of the baseline's hourly cost that is paid by the call, at the planned load."""
-    single = plan.baseline
-    if single is None:
+    if plan.baseline is None:
         return 0.0
-    if single.fees_usd_per_hour or single.servers or plan.router.shares_node:
-        return single.fees_usd_per_hour
-
-    # Older plans do not record the fees. If only the router's nodes are rented, all usage is fees.
-    usage_usd = single.cost.usd_per_hour_usage
-    router_usd = plan.router.replicas * plan.offer(plan.router.node_type).usd_per_hour
-    return usage_usd if math.isclose(single.cost.usd_per_hour_allocation - usage_usd, router_usd) else 0.0
+    return plan.baseline.fees_usd_per_hour or unrecorded_fees_usd_per_hour(plan, plan.baseline)
 
 
 def steady_usd_per_hour(month: Month, forecast: MonthCost, fleets: RentSteps, rate_per_s: float) -> float:

@@ -23,6 +23,7 @@ from numpy.typing import ArrayLike
 
 from coe.report.pricing.timeline import is_stand_in
 from coe.report.sums.totals import CallKey, CallTotals
+from coe.storage.migrations.plans import busy_time_includes_gpu_turns
 from coe.types import FloatArray, Placement, Plan
 from coe.types.batch_times import BatchTimes, Cell, TimedBatch
 from coe.types.observations import BatchCurve
@@ -219,9 +220,8 @@ def _reports_own_time(plan: Plan, placement: Placement) -> bool:
     if placement.api is not None or placement.calls_at_once is not None or not placement.expected_busy_s:
         return False
 
-    # Up to release 0.3.0, whose plans lack `is_certified`, it included the turns of a shared GPU's other replicas.
     shares_gpu = placement.share < 1 and plan.device(placement).accelerators_per_node > 0
-    return not shares_gpu or bool(plan.batch_curves) or any(tried.is_certified is not None for tried in plan.tried)
+    return not (shares_gpu and busy_time_includes_gpu_turns(plan))
 
 
 def _within_placement(

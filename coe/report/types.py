@@ -516,10 +516,10 @@ class Report(ExtendedModel):
     """Charges besides machines. They are not part of `costs`, which is compared with a single model's machines."""
 
     saving_breakdown: SavingBreakdown | None = None
-    """The sources of the planned saving; None if the plan saves nothing, or is from release 0.4.0 or earlier."""
+    """The sources of the planned saving; None if the plan saves nothing, or has no `saving_steps`."""
 
     baseline: BaselineCost | None = None
-    """None if no single model meets the requirements, and in reports from release 0.5.0 or earlier.
+    """None if no single model meets the requirements, or if a stored report lacks it.
 
     `month` and `against` agree with it, except for a fixed fleet below half its planned load. They then keep the
     baseline on its planned nodes.
@@ -543,7 +543,7 @@ class Report(ExtendedModel):
     """The latest state of the shift alert; None if the service has none. It affects no entry of `promises`."""
 
     summary: Summary | None = None
-    """The key figures; None in reports from release 0.8.0 or earlier."""
+    """The key figures; None if a stored report lacks them."""
     warnings: tuple[str, ...] = ()
     """Those of the `notes` that concern faults or gaps, which even the shortest view shows."""
     shortfall: tuple[str, ...] = ()

@@ -84,7 +84,7 @@ def _current_timing(timing: ObservedTiming, estimates: Estimates) -> ObservedTim
 
 
 def _with_ratios(timing: ObservedTiming, profile: Profile, factors: FloatArray, estimates: Estimates) -> ObservedTiming:
-    """Complete a timing that has only the seconds of its measured sizes, as those of release 0.9.0 do."""
+    """Complete a timing that has only the seconds of its measured sizes."""
     if timing.accelerator == HOSTED:
         times = time_fields(profile, timing.batch_sizes, factors)
     else:
@@ -100,7 +100,7 @@ def shows_throughput(timing: ObservedTiming, batch_size: int) -> bool:
 
 
 def can_inherit(profile: Profile) -> bool:
-    """Return whether an earlier version's ratio improves on a profile. It does not on one of the device itself."""
+    """Return whether a previous model version's ratio improves on a profile. It does not on the device's own."""
     return not is_written(profile) and (profile.origin == "estimated" or profile.is_timed_locally)
 
 

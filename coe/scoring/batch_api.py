@@ -58,7 +58,7 @@ class _OpenBatch:
 
 
 class _Result(NamedTuple):
-    """A reply in a batch's output. The requests of release 0.4.0 have neither a cache key nor a size."""
+    """A reply in a batch's output. Its key is empty and its size 0 if the request's ID has neither."""
 
     reply: ParsedReply
     key: bytes

@@ -22,8 +22,6 @@ class FailureLimit:
     table: str
     rows: int
     max_share: float
-    has_old_jobs: bool = False
-    """Whether the project has jobs of 0.4.0, which had no such limit."""
 
     def allows(self, n_failed: int) -> bool:
         """Return whether this many rows of the table may fail."""
@@ -50,6 +48,4 @@ class FailureLimit:
         if example:
             rule += f". For example: {example}"
         remedy = "run the same command to retry them, or raise --max-failed"
-        if self.has_old_jobs:
-            remedy += ". To write the other rows' answers, as coe 0.4.0 did, add --max-failed 100%"
         return TooManyFailures(Problem(self.table, rule, remedy=remedy))

@@ -78,7 +78,7 @@ class Inventory:
         stored = store.read(rows)
         cached = model.cache.get(keys)
 
-        # Jobs of release 0.4.0 have paid answers only in their store.
+        # Paid answers that only the job's store has are added to the cache.
         uncached = [index for index in np.flatnonzero(stored.answers != MISSING_VOTE) if keys[index] not in cached]
         if uncached:
             prompt_tokens, completion_tokens = map(round, store.mean_tokens())

@@ -66,7 +66,7 @@ class FrozenModel(BaseModel):
         return hashlib.sha256(text.encode()).hexdigest()
 
     def __setstate__(self, state: dict[Any, Any]) -> None:
-        """Unpickle a value. The fields that were added since it was pickled get their defaults."""
+        """Unpickle a value. Fields that the pickle lacks get their defaults, and those that the class lacks are dropped."""
         stored = state["__dict__"]
         values = {}
         for name, field in type(self).model_fields.items():
@@ -78,14 +78,17 @@ class FrozenModel(BaseModel):
         private = {name: attribute.get_default() for name, attribute in self.__private_attributes__.items()}
         private |= state.get("__pydantic_private__") or {}
 
-        # The order of the fields is that of the JSON.
-        super().__setstate__({**state, "__dict__": values | stored, "__pydantic_private__": private or None})
+        # The order of the fields is that of the JSON. Cached properties are computed again.
+        given = state["__pydantic_fields_set__"] & values.keys()
+        super().__setstate__(
+            {**state, "__dict__": values, "__pydantic_fields_set__": given, "__pydantic_private__": private or None}
+        )
 
 
 class ExtendedModel(FrozenModel):
-    """A model with fields that were added in a later release.
+    """A model with fields that stored files may lack.
 
-    Those fields are omitted from the output when they have their default value, so that older files keep the
+    Those fields are omitted from the output when they have their default value, so that such files keep the
     fingerprints that their ledgers refer to.
     """
 
@@ -113,7 +116,7 @@ class ExtendedModel(FrozenModel):
 
 
 class ExtendedDataclass:
-    """The base of a public dataclass that has gained a field with a `default_factory`, which older pickles lack.
+    """The base of a public dataclass that has gained a field with a `default_factory`, which pickles may lack.
 
     A plain default needs no help, because it is an attribute of the class.
     """

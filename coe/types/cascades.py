@@ -330,11 +330,6 @@ class Certificate(ExtendedModel):
         limits = self._class_limits("each class" if covers_all else "{} classes")
         return ", ".join(f"recall of {names} at most {limit} lower" for limit, names in limits)
 
-    @property
-    def of_classes(self) -> str:
-        """`recall_limits` as worded in the `certificate` field of JSON reports, which programs compare."""
-        return ", ".join(f"at most {limit} less of {names}" for limit, names in self._class_limits("each class"))
-
     def __str__(self) -> str:
         return self.explain()
 

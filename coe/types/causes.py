@@ -22,7 +22,7 @@ _TEXTS = {
     MODEL_SLOW: ("{} was slower than planned", "plan again with its measured time, or raise `promise.p99`"),
     MODEL_HUNG: (
         "{} stopped replying",
-        "check its log, node and network; with `service.hung_calls: restart`, its replica is replaced",
+        "check its log, node and network",
     ),
     MODEL_MISSING: ("{} had no reachable replica", "wait for it to start; `serve status` shows its state"),
     MODEL_FAILED: ("{} raised an error or returned invalid output", "fix the error in its log"),

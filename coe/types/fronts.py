@@ -70,8 +70,8 @@ class FrontPoint(ExtendedModel):
     cost_per_1k: NotNegative
     """Cost of 1,000 queries at the members' unit costs, in the front's unit."""
     losses: Count | None = None
-    """Items that count against it under the front's claim, such as those that only the reference has right. None in fronts of
-    release 0.1.0, which did not keep them."""
+    """Items that count against it under the front's claim, such as those that only the reference has right. None if they
+    were not recorded."""
     gains: Count = 0
     """Items that it has right and the reference wrong; they only matter to the claim `excess`."""
     missed: ClassFound | None = None
@@ -113,8 +113,8 @@ class Front(ExtendedModel):
         path_share: The path's share of the significance level, if there are candidates too. None is three quarters.
         chosen: The cheapest point that meets the accuracy target on the searched items, or the reference if none does.
         verdict: A summary of the result.
-        chosen_on: The items used in the search, which must not be used for certification. None in files from release
-            0.1.0, which need a new search.
+        chosen_on: The items used in the search, which must not be used for certification. None if they were not
+            recorded, so that a certificate needs a new search.
         is_for_budget: Whether `candidates` range from the cheapest to the most accurate, each to get a lower bound on
             its accuracy. `epsilon` then has no effect.
         current_model: The most expensive model, if no reference was named. Recall is also compared with it.

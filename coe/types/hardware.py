@@ -389,7 +389,7 @@ class Offer(ExtendedModel):
 
 
 class FileWithOffers(FrozenModel):
-    """A file that is written as version 2 if it has fields that 0.10.0 cannot read, such as pods.
+    """A file that is written as version 2 if it has fields that version 1 lacks, such as pods.
 
     Other files keep version 1, and with it their fingerprints. The version in memory is always 1.
     """

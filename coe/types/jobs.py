@@ -101,7 +101,7 @@ class Job(FrozenModel):
     """The rows that each tier has answered."""
     errors: Count = 0
     shares_answers: bool = False
-    """Whether rows with equal items share one hosted answer. Not in jobs of 0.4.0, which finish as they were planned."""
+    """Whether rows with equal items share one hosted answer. A stored job without this key finishes as it was planned."""
     reuses: Literal["nothing", "students", "tier"] = "nothing"
     """What the job takes from the last one: its students, or its whole first tier, which needs no pilot sample."""
     kept: KeptTier | None = None

@@ -44,8 +44,8 @@ class ObservedTiming(ExtendedModel):
         calls: The number of calls behind it.
         error: The relative uncertainty at the largest batches: the 95% confidence interval, or that of a shared device.
         date: The day of the last of those calls.
-        ratios: Each time as a multiple of its estimate, which carries over to another version or input size. Release
-            0.9.0 stored none.
+        ratios: Each time as a multiple of its estimate, which carries over to another version or input size. Empty
+            until `current_timings` has completed a timing that was stored without them.
         item_size: The mean length of the rows that `seconds` holds for; None if all inputs have one size.
         is_inherited: Whether the measurement is of another version or input size, so that the times are estimates.
         has_full_batches: Whether the measured batches show the throughput of the planned ones.
@@ -84,7 +84,7 @@ class ObservedReach(ExtendedModel):
         reach: The share for each tier; the first is 1.
         queries: The number of queries behind it.
         rows: The fingerprint of the project's data. The shares carry over to other model versions on the same data.
-        expected: The shares on that data. Release 0.9.0 stored neither.
+        expected: The shares on that data. Both are empty if they were not recorded.
     """
 
     added: ClassVar[tuple[str, ...]] = ("rows", "expected")
@@ -105,7 +105,7 @@ class Observations(ExtendedModel):
     """The measurements of a project's services that its plans use in place of estimates.
 
     Attributes:
-        version: 1 in the files and plans of release 0.9.0, which keep their form.
+        version: As it was stored, since it is part of a plan's fingerprint.
         timings: At most one for each model and kind of device.
         reaches: Those of the cascades whose escalations differed from the data's, the latest last.
         observed_rows: The fingerprint of the project's data, once the service has shown a whole daily cycle with it.

@@ -93,7 +93,7 @@ class Placement(ExtendedModel):
     is_covered: bool = False
     """Whether a reduced cascade covers the loss of its node under `survive_node_loss`, so that it has no spare replica."""
     link_traffic: LinkTraffic | None = None
-    """What crosses a link between sites for each of its items; None if nothing does, and in older plans."""
+    """What crosses a link between sites for each of its items; None if nothing does, or if it was not recorded."""
     shared: tuple[SharedModel, ...] = ()
     """All models of a shared replica. `member` is the first, their *lead*; the others have no placement of their own."""
     price_factor: NotNegative | None = None
@@ -193,7 +193,7 @@ class RouterPlacement(ExtendedModel):
     node_type: Name
     replicas: PositiveCount = 1
     utilisation: NotNegative | None = None
-    """Predicted busy share of each router's one core; None in plans of release 0.2.0 and earlier."""
+    """Predicted busy share of each router's one core; None if it was not recorded."""
     proxy_cores: NotNegative | None = None
     """Cores that the proxies before the routers keep busy, all together."""
     capacity_per_s: Positive | None = None
@@ -325,7 +325,7 @@ class Baseline(ExtendedModel):
     mistakes_usd: NotNegative | None = None
     """The price of its mistakes, per query, which the cost does not include; None where mistakes have no price."""
     is_uncertified: bool = False
-    """True where the model was accurate enough on the sample, but has no certificate. Release 0.3.0 did not record it."""
+    """True where the model was accurate enough on the sample, but is known to have no certificate."""
     note: str = ""
     engine: str = ""
     """The engine that it is priced in, if coe serves the same model in a faster one; otherwise empty."""
@@ -396,7 +396,7 @@ class Tried(ExtendedModel):
     is_single: bool = False
     is_chosen: bool = False
     is_certified: bool | None = None
-    """None in plans of release 0.3.0 and earlier."""
+    """None if it was not recorded."""
 
 
 class SolverReport(ExtendedModel):
@@ -417,7 +417,7 @@ class SolverReport(ExtendedModel):
     lacks_margin: bool = False
     """Whether the plan meets its SLO only without the margin for noise in the measured times."""
     extra_routers_saving: Fraction | None = None
-    """The part of the peak's cost that `extra_routers` would save, if any."""
+    """The part of the peak's cost that routers on several nodes would save, if any."""
 
 
 class PlanCosts(FrozenModel):

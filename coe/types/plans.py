@@ -3,44 +3,26 @@
 from __future__ import annotations
 
 from collections.abc import Mapping, Sequence
-from typing import Any
+from functools import partial
+from typing import TYPE_CHECKING, Any
 
+from coe.storage.moved_modules import renamed
 from coe.types.base import (
     significant,
 )
 from coe.types.hardware import Profiles, provenance
 from coe.types.load_limits import load_limits, needs_load_balancer, proxy_per_s
 from coe.types.plan_parts import (
-    Baseline,
     CostLine,
-    LoadPoint,
     Placement,
     PlanFields,
-    PlannedNodes,
-    PredictedCost,
-    RouterPlacement,
-    Sensitivity,
-    SolverReport,
-    Tried,
 )
 from coe.types.provenance import describe_timing_origin
 from coe.types.quotas import family_limits
 from coe.utils.frames import to_frame
 
-# Pickles of releases up to 0.3.0 look for the parts of a plan in this module.
-__all__ = [
-    "Baseline",
-    "CostLine",
-    "LoadPoint",
-    "Placement",
-    "Plan",
-    "PlannedNodes",
-    "PredictedCost",
-    "RouterPlacement",
-    "Sensitivity",
-    "SolverReport",
-    "Tried",
-]
+if not TYPE_CHECKING:  # a type checker would accept any misspelled name
+    __getattr__ = partial(renamed, __name__)
 
 _BUSY_TIME = "  Small batches take more time per query, so busy time can exceed utilization, which assumes full ones."
 
@@ -53,11 +35,11 @@ class Plan(PlanFields):
         cascade: The cascade to serve.
         workload: The load and requirements that the plan meets.
         stats: The cascade's results on the certification split.
-        scales: Each tier's probability calibration; empty in older plans.
+        scales: Each tier's probability calibration, if recorded.
         pool: The models.
         placements: The replicas and batch size of each model on each instance type.
         standbys: With autoscaling, each model's fallback for times when its planned replicas cannot start.
-        outages: The response to the loss of each voter, with its reduced cascade; empty in older plans.
+        outages: The response to the loss of each voter, with its reduced cascade, if recorded.
         router: The routers' instance type and number, and their vCPUs if they share nodes with models.
         nodes: The number and price of the nodes of each instance type.
         offers: The offers for those nodes, so that the plan needs no separate price list.
@@ -76,7 +58,7 @@ class Plan(PlanFields):
             not be certified.
         cheapest_single: The model that would be the baseline if students, variants and faster engines counted. None if
             that is `baseline`.
-        saving_steps: The changes that lead from the baseline to this plan; empty in older plans.
+        saving_steps: The changes that lead from the baseline to this plan, if recorded.
         month: The monthly costs under the project's load, with and without autoscaling. None for a constant load on a
             fixed fleet. All other costs of the plan are those at the peak load.
         audit_tier_usd_per_month: The part of the monthly cost that is due to the cascade's audit tier.
@@ -85,13 +67,13 @@ class Plan(PlanFields):
         rejected: The cheapest alternatives that were not chosen, with reasons.
         sensitivities: The binding constraints, and the cost if each were relaxed slightly.
         loads: The cost of the cascade and the baseline at other loads, in increasing order of load.
-        tried: The models and cascades considered, cheapest first; empty in older plans.
+        tried: The models and cascades considered, cheapest first, if recorded.
         profile_origins: By deployment, the origin of its timings (measured, interpolated, extrapolated, estimated or
             given), with source and date.
-        batch_curves: The busy time that each deployment is expected to take, by batch size; empty in older plans.
+        batch_curves: The busy time that each deployment is expected to take, by batch size, if recorded.
         observations: The measurements of earlier services that the plan uses in place of estimates, if there are any.
-        answer_profile: The first tier's decisions on the certification rows, for the shift alert. None in older plans,
-            and for the reference model alone.
+        answer_profile: The first tier's decisions on the certification rows, for the shift alert, if recorded.
+            None for the reference model alone.
         simulated: The result of simulating the plan, if it was simulated.
         inputs: The fingerprint of each input, by name.
 

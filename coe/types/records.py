@@ -80,7 +80,7 @@ class Answer(NamedTuple):
 class Auditing(NamedTuple):
     """The settings of a router's shadow audits from `at_s` on: `coe.types.Audits` with its defaults resolved.
 
-    strictness: the steps by which `tighten` had raised the gates, in ledgers up to release 0.5.0.
+    strictness: the steps by which `tighten` had raised the gates, in a record without `withheld_percent`.
     withheld_percent: the percentage of early answers that `tighten` leaves to the last tier.
     class_thresholds: the classes with a limit of their own, as a JSON list of index, name and alert threshold.
     """

@@ -55,7 +55,7 @@ class CallSums:
     fee_variance: float
     """Variances of `busy_s` and `fee_usd` as the sampled lines estimate them; 0 where every line is written."""
     times: BatchTimes = field(default_factory=BatchTimes)
-    """The durations by batch size, if the status is one of `TIMED`. Empty up to release 0.8.0."""
+    """The durations by batch size, if the status is one of `TIMED`. Read them with `migrations.ledgers.batch_times`."""
 
     def merge(self, other: CallSums) -> None:
         """Add other calls of the same kind."""
@@ -125,7 +125,7 @@ class HourSums:
     teams: dict[str, int] = field(default_factory=dict)
     """Name of a token -> its queries."""
     work: dict[str, Work] = field(default_factory=dict)
-    """Name of a token -> those of its queries whose cost was recorded. Empty up to release 0.6.0."""
+    """Name of a token -> those of its queries whose cost was recorded."""
     audit_weights: AuditWeights = field(default_factory=AuditWeights)
     starting: int = 0
     """The queries that failed during the start-up. They are part of `requests`, which is the load."""
@@ -136,9 +136,9 @@ class HourSums:
     test_reach: dict[int, int] = field(default_factory=dict)
     """The test queries that the first tier admitted, and those that escalated to each later tier."""
     burst_per_s: float | None = None
-    """The clients' highest load in a few seconds, beyond chance (`coe.router.bursts`). None up to release 0.9.0."""
+    """The clients' highest load in a few seconds, beyond chance (`coe.router.bursts`). None if it was not recorded."""
     causes: dict[str, int] = field(default_factory=dict)
-    """The queries with each `Answer.cause`. Empty up to release 0.10.0."""
+    """The queries with each `Answer.cause`."""
 
     @property
     def client_requests(self) -> int:

@@ -14,7 +14,7 @@ import yaml
 import coe
 from coe.cost.estimate import CoreTimes
 from coe.errors import InvalidInput
-from coe.ledger import LedgerReader, read_ledger
+from coe.ledger import read_ledger
 from coe.project.classifiers import bills
 from coe.project.gateway import bills as gateway_bills
 from coe.report.summarise import summarise
@@ -150,11 +150,3 @@ def test_a_front_of_0_1_0_can_be_read_and_certifies_nothing() -> None:
 def test_gears_are_refused_with_what_took_their_place() -> None:
     with pytest.raises(InvalidInput, match=r"gears were removed.*scaling: \{policy: reach\}.*promise: \{load"):
         coe.read(STORED / "0.1.0" / "gears.yaml")
-
-
-def test_ledgers_name_the_plan_of_0_1_0() -> None:
-    from coe.releases.files import plan_fingerprint
-
-    path = STORED / "0.1.0" / "plan.yaml"
-    plan = files.read(path, Plan)
-    assert LedgerReader(STORED / "0.1.0" / "ledger").plan_fingerprint == plan_fingerprint(plan, files.parsed(path))

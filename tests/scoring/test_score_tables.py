@@ -254,40 +254,26 @@ def test_a_folder_gets_one_file_unless_parts_are_requested(monkeypatch):
         score("reviews", "scored.parquet", parts=True)
 
 
-def date_jobs_back():
-    """Remove the field that records of 0.4.0 lack."""
-    for path in Path(".coe/jobs").glob("*.json"):
-        record = json.loads(path.read_text())
-        del record["shares_answers"]
-        path.write_text(json.dumps(record))
-
-
-def test_a_project_with_old_jobs_is_told_how_to_get_string_ids(capsys):
+def test_ids_keep_their_type_unless_strings_are_requested():
     write_json_lines("t.jsonl", ROWS.set_column(0, "review_id", [range(90)]).to_pylist())
     command = ["score", "t.jsonl", "-o", "scored.parquet", "--overwrite", *FLAGS]
 
-    def last_id_and_hint(*flags):
+    def last_id(*flags):
         assert run([*command, *flags]) == 0
-        return parquet.read_table("scored.parquet")["review_id"][-1].as_py(), "--string-ids" in capsys.readouterr().out
+        return parquet.read_table("scored.parquet")["review_id"][-1].as_py()
 
-    assert last_id_and_hint() == (89, False)
-    date_jobs_back()
-    assert last_id_and_hint() == (89, True)
-    assert last_id_and_hint("--string-ids") == ("89", False)
+    assert last_id() == 89
+    assert last_id("--string-ids") == "89"
 
 
 @pytest.mark.parametrize("limit", ["100%", "10%"])
-def test_a_project_with_old_jobs_is_told_how_to_keep_the_valid_rows(capsys, limit):
+def test_a_higher_failure_limit_keeps_the_valid_rows(capsys, limit):
     rows = case.table(200)
     parquet.write_table(rows.set_column(3, "c", [np.where(np.arange(200) < 17, 666.0, rows["c"])]), "t.parquet")
     command = ["score", "t.parquet", "-o", "scored.parquet", *FLAGS]
 
     assert run(command) == 6
-    assert "0.4.0" not in capsys.readouterr().err
-
-    date_jobs_back()
-    assert run(command) == 6
-    assert "add --max-failed 100%" in capsys.readouterr().err
+    assert "raise --max-failed" in capsys.readouterr().err
 
     assert run([*command, "--max-failed", limit]) == 0
     assert len(parquet.read_table("scored.parquet")["answer"].drop_null()) == 183

@@ -17,6 +17,7 @@ from collections.abc import Iterator, Sequence
 from pathlib import Path
 
 from coe.errors import check_version
+from coe.gateway import migrations
 from coe.ledger.stored import files_in, ledgers_of
 from coe.storage.permissions import private_mode
 
@@ -24,7 +25,7 @@ log = logging.getLogger("coe.gateway")
 
 PAGE_BYTES = 4096
 """The file begins with a JSON header that has its version and the models' names, padded to whole pages; a count of 8 bytes for
-each model follows. In release 0.3.0 the header was the list of names alone."""
+each model follows."""
 ENDING = ".calls"
 
 
@@ -89,9 +90,9 @@ def _unrecorded(path: Path) -> list[tuple[str, str]]:
         fcntl.flock(file, fcntl.LOCK_EX | fcntl.LOCK_NB)
         data = file.read()
         header, end = json.JSONDecoder().raw_decode(data.decode("latin-1")) if data else ([], 0)  # the JSON is ASCII
-        if isinstance(header, dict):
-            check_version(str(path), header.get("version"))
-        names = header["models"] if isinstance(header, dict) else header
+        header = migrations.calls_header(header)
+        check_version(str(path), header.get("version"))
+        names = header["models"]
         begun = dict(zip(names, struct.unpack_from(f"{len(names)}q", data, _padded(end)), strict=True))
         written: Counter[str] = Counter()
         fingerprint = ""

@@ -13,6 +13,7 @@ from itertools import product
 from pathlib import Path
 
 from coe.errors import Command, NewerVersion, Unavailable, check_version
+from coe.gateway import migrations
 from coe.gateway.accounting.in_flight_calls import is_alive
 from coe.gateway.replication.journal import all_events, catch_up, delete_events
 from coe.gateway.replication.spending import SPENT, SharedSpending
@@ -23,10 +24,7 @@ from coe.gateway.routes.state import RouteState
 from coe.storage import files
 
 FORGET = "forget.json"
-"""The file with the names that a running gateway is to forget: a JSON list that begins with its version.
-
-A gateway of release 0.3.0 may still be running, and needs a list.
-"""
+"""The file with the names that a running gateway is to forget: a JSON list that begins with its version."""
 WAIT_S = 30.0
 SECONDS_PER_DAY = 86_400
 
@@ -107,7 +105,7 @@ def delete_old(folder: Path, states: Mapping[Path, RouteState], keep_days: float
 
 
 def _is_newer(path: Path) -> bool:
-    """True for a state that a later release has written."""
+    """Return whether a state has a version that is too new to read."""
     try:
         check_version(str(path), json.loads(path.read_bytes()).get("version"))
     except NewerVersion:
@@ -123,6 +121,7 @@ def _wanted(folder: Path) -> list[str]:
         entries = json.loads((folder / FORGET).read_text(encoding="utf-8"))
     except (OSError, ValueError):
         return []
-    if entries and isinstance(entries[0], dict):
-        check_version(str(folder / FORGET), entries.pop(0).get("version"))
-    return [str(name) for name in entries]
+
+    header, *names = migrations.forget_request(entries)
+    check_version(str(folder / FORGET), header.get("version"))
+    return [str(name) for name in names]

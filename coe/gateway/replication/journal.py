@@ -27,7 +27,7 @@ FOLDER, ENDING = "events", ".events"
 PART_BYTES = 1_000_000
 """The size of each file."""
 HEADER = b'{"kind":"events","version":1}\n'
-"""The first line of each file. Those of release 0.3.0 have none, and are version 1."""
+"""The first line of each file."""
 
 StateOf = Callable[[str], Shared | None]
 """A state by its name; None for one that is not wanted."""

@@ -132,7 +132,6 @@ def route_from(name: str, form: Any, models: Mapping[str, Any]) -> Route:
 
 def _route(where: str, name: str, form: Any, models: Mapping[str, Any]) -> Route:
     """The same for a route, or for one of its tasks with the route's own keys."""
-    form = _with_new_names(form)
     if not isinstance(form, Mapping):
         remedy = "write {ask: [mini, llama], else: large, worse: at most 2%}"
         raise InvalidInput(Problem(where, "must be a mapping with the keys `ask` and `else`", repr(form), remedy))
@@ -140,7 +139,7 @@ def _route(where: str, name: str, form: Any, models: Mapping[str, Any]) -> Route
     if not problems:
         for task, keys in form.get("tasks", {}).items():
             try:
-                own = {key: value for key, value in form.items() if key != "tasks"} | _with_new_names(keys)
+                own = {key: value for key, value in form.items() if key != "tasks"} | keys
                 tasks[task] = _route(f"{where}.tasks.{task}", name, own, models)
             except InvalidInput as error:
                 problems += error.problems
@@ -167,13 +166,6 @@ def _route(where: str, name: str, form: Any, models: Mapping[str, Any]) -> Route
         },
         tasks=tasks,
     )
-
-
-def _with_new_names(form: Any) -> Any:
-    """The entry with `watch_only` in place of `confirm`, its name up to release 0.2.0."""
-    if not isinstance(form, Mapping) or "confirm" not in form:
-        return form
-    return {"watch_only" if key == "confirm" else key: value for key, value in form.items()}
 
 
 def _ensembles(ask: Any) -> list[list[str]]:
@@ -314,7 +306,7 @@ def _problems_of_tasks(where: str, tasks: Any) -> Iterator[Problem]:
         elif not isinstance(keys, Mapping) or not keys:
             yield Problem(f"{where}.{task}", "must override at least one of the route's keys", _found(keys), remedy)
         else:
-            for key in sorted(map(str, set(_with_new_names(keys)) - set(TASK_KEYS))):
+            for key in sorted(map(str, set(keys) - set(TASK_KEYS))):
                 yield Problem(
                     f"{where}.{task}.{key}", "is not a known task key", remedy=f"known: {', '.join(TASK_KEYS)}"
                 )

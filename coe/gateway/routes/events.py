@@ -36,7 +36,7 @@ Tell = Callable[[Any, str, tuple[Any, ...], Any], None]
 
 
 def known_version(where: str) -> BeforeValidator:
-    """A validator for the `version` of a stored state; those of release 0.3.0 and earlier have none, and are version 1.
+    """A validator for the `version` of a stored state.
 
     It raises `NewerVersion`. That is no ValueError, so the state is not taken for a damaged one and replaced.
     """

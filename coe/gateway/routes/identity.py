@@ -44,8 +44,8 @@ def system_key(request: Mapping[str, Any], schema: Any = None) -> str:
     return _key([_stable(_text(content)) for content in _system(request)], schema)
 
 
-def earlier_system_key(request: Mapping[str, Any], schema: Any = None) -> str:
-    """The same as releases up to 0.3.0 computed it, which ignored digits alone."""
+def literal_system_key(request: Mapping[str, Any], schema: Any = None) -> str:
+    """Return the fingerprint that the keys of `Tasks.inherited` have. Unlike `system_key`, it ignores only digits."""
     return _key(_system(request), schema)
 
 

@@ -108,7 +108,7 @@ class Month:
     expensive_idle_usd: float = 0.0
     """The part of that for the expensive model's servers, in which they could have answered more at no cost."""
     by_model: dict[str, float] = field(default_factory=dict)
-    """Model -> its part of `usd`, without `learning_usd`; empty in sums of earlier releases."""
+    """Model -> its part of `usd`, without `learning_usd`, as far as it was recorded."""
 
     def include(self, other: Month) -> None:
         """Add another part to this one."""
@@ -215,7 +215,7 @@ class TaskAccount:
     saved_usd: float = 0.0
     """The estimated saving while cheap models answered first, after the cost of audits."""
     is_partial: bool = False
-    """Whether the task began under release 0.4.0 or earlier, which recorded only the calls of its latest proof."""
+    """Whether the task is older than its account, which then began with only the calls of its latest proof."""
 
     @property
     def debt_usd(self) -> float:

@@ -38,9 +38,9 @@ class ProofProgress(FrozenModel):
     cost_usd: float = 0.0
     """The known cost of the task's shadow calls and their judgments, over all attempts."""
     saved_usd: float | None = None
-    """The estimated saving since cheap models began to answer; None if an earlier release recorded none of it."""
+    """The estimated saving since cheap models began to answer; None if the task is older than its account."""
     is_partial: bool = False
-    """Whether `cost_usd` is a lower bound, because the task began under release 0.4.0 or earlier."""
+    """Whether `cost_usd` is a lower bound, because the task is older than its account."""
     loan_usd: float = 0.0
     """The part of `cost_usd` that was borrowed and is not repaid yet."""
     loan_limit_usd: float | None = None

@@ -21,9 +21,9 @@ from bisect import bisect_left
 from collections.abc import Iterable, Mapping, Sequence
 from dataclasses import dataclass, field
 from functools import lru_cache
-from typing import Annotated, Any, Literal
+from typing import Annotated, Literal
 
-from pydantic import BeforeValidator, Field
+from pydantic import Field
 
 from coe.cascade.anytime import (
     Prior,
@@ -128,11 +128,6 @@ class HeadToHead:
     worse: int = 0
 
 
-def _counted(unpriced: Any) -> Any:
-    """`Proof.unpriced` as it is; release 0.2.0 stored only the names."""
-    return unpriced if isinstance(unpriced, dict) else dict.fromkeys(unpriced, NEVER_COUNTED)
-
-
 @dataclass(slots=True)
 class Proof:
     """The evidence for one task since its current attempt began."""
@@ -151,7 +146,7 @@ class Proof:
     """Requests with a known reply of the expensive model and of at least one ensemble."""
     usd: dict[str, float] = field(default_factory=dict)
     """The known charges of each model for these."""
-    unpriced: Annotated[dict[str, int], BeforeValidator(_counted)] = field(default_factory=dict)
+    unpriced: dict[str, int] = field(default_factory=dict)
     """Model -> number of its replies of unknown price."""
     seconds: dict[str, float] = field(default_factory=dict)
     """Model -> the usual duration of its calls: a moving mean."""
@@ -180,13 +175,13 @@ class Proof:
     recent_usd: float = 0.0
     """The expensive model's cost of a recent request with a prompt cache: a moving mean."""
     is_scoped: bool = False
-    """False in the files of release 0.3.0 and earlier, whose tasks were not told apart by owner and tools."""
+    """Whether the task's key, or else `Tasks.inherited`, limits the proof to an owner and to tools."""
     skipped: dict[str, int] = field(default_factory=dict)
     """Dropped model -> the number of requests among `seen` for which it was not called."""
     judge_usd: float = 0.0
     """The cost of judging the requests in `seen`."""
     plan: SpendingPlan | None = None
-    """None before the first evaluation, and in the files of release 0.4.0 and earlier."""
+    """None before the first evaluation."""
 
     @property
     def is_in_sight(self) -> bool:

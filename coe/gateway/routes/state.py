@@ -29,16 +29,17 @@ from orjson import JSONEncodeError
 from pydantic import TypeAdapter
 
 from coe.cost.tokens import TokenUsage
+from coe.gateway import migrations
 from coe.gateway.routes.answers import is_whole, prompt_texts
 from coe.gateway.routes.config import Route
 from coe.gateway.routes.decision import Observation, Routing, RoutingSummary
 from coe.gateway.routes.events import event
 from coe.gateway.routes.evidence import record_observation
 from coe.gateway.routes.identity import owner_of, salted, tools_key
-from coe.gateway.routes.investment import PROBE_SHARE, affordable_share, spending_plan
+from coe.gateway.routes.investment import PROBE_SHARE, affordable_share
 from coe.gateway.routes.judge_queue import record_judgment, record_outcome, remove_client
 from coe.gateway.routes.judging import Question
-from coe.gateway.routes.money import NOBODY, OTHERS, PART, TaskAccount
+from coe.gateway.routes.money import NOBODY, PART
 from coe.gateway.routes.outages import Failure, Outage
 from coe.gateway.routes.prompt_cache import Conversations
 from coe.gateway.routes.prompts import ReadReply, read
@@ -47,8 +48,8 @@ from coe.gateway.routes.rent import RentPart
 from coe.gateway.routes.request_costs import bill_cold_cache
 from coe.gateway.routes.route_data import PAUSED_SUFFIX, SECONDS_PER_DAY, RouteData
 from coe.gateway.routes.sampling import MAX_WAITING
-from coe.gateway.routes.tasks import REQUESTS_TO_NAME, LegacyScope
-from coe.gateway.routes.transitions import EVALUATION_INTERVAL, Change, apply_route, ensure_proof, set_status
+from coe.gateway.routes.tasks import REQUESTS_TO_NAME
+from coe.gateway.routes.transitions import Change, apply_route, ensure_proof, set_status
 from coe.gateway.routes.verdict import audit_share, sample_size, stopped_sample_share
 
 REPEAT_SHARE = 0.01
@@ -262,7 +263,7 @@ class RouteState(RouteData):
 
     @event
     def inherit(self, task: str, tools: str) -> None:
-        """Bind a proof from an earlier release to the first set of tools that uses it."""
+        """Bind a proof whose key names no tools to the first set of tools that uses it."""
         scope = self.tasks.inherited.get(task)
         if scope is not None and not scope.tools:
             scope.tools = tools
@@ -471,7 +472,7 @@ class RouteState(RouteData):
     # --- Storage ---
 
     def dump(self) -> str:
-        """Return the state as JSON, with the field names of release 0.2.0."""
+        """Return the state as JSON, in which a field with an alias has that name."""
         return _JSON.dump_json(self, by_alias=True).decode()
 
     @staticmethod
@@ -481,25 +482,7 @@ class RouteState(RouteData):
         Raises:
             ValueError: If the text is not a dumped state.
         """
-        state = _JSON.validate_json(text)
-
-        # Proofs from release 0.3.0 or earlier name no owner. They apply to the clients that the route had by then.
-        legacy_tasks = [task for task, proof in state.proofs.items() if not proof.is_scoped]
-        if legacy_tasks:
-            clients = {client for month in state.bill.by_client.values() for client in month} - {NOBODY, OTHERS}
-            owners = sorted({owner_of(client) for client in clients or {NOBODY}})
-            for task in legacy_tasks:
-                state.proofs[task].is_scoped = True
-                state.tasks.inherited[task] = LegacyScope(owners)
-
-        # Release 0.4.0 and earlier kept neither accounts nor spending plans.
-        for task, proof in state.proofs.items():
-            if proof.seen and task not in state.bill.by_task:
-                shadow_usd = sum(proof.usd.get(name, 0.0) for name in state.route.members)
-                state.bill.by_task[task] = TaskAccount(proof_usd=shadow_usd, is_partial=True)
-            if proof.plan is None and proof.seen >= EVALUATION_INTERVAL:
-                proof.plan = spending_plan(proof, state.config_of(task))
-        return state
+        return migrations.read_state(text, _JSON)
 
     @classmethod
     def load(cls, text: str, route: Route, now_s: float) -> RouteState:

@@ -35,7 +35,7 @@ def task_names(data: RouteData) -> dict[str, TaskName]:
 
     names = {}
     for task, owner in owners.items():
-        words = without_secrets(data.tasks.names.get(task, ""))  # earlier releases stored them as they were
+        words = without_secrets(data.tasks.names.get(task, ""))
         client = client_by_owner.get(owner, "")
         names[task] = TaskName(words, "" if client == words else client)
 

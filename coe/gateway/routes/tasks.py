@@ -22,7 +22,7 @@ from coe.gateway.routes.answers import SHORT, Comparison, comparisons_of, prompt
 from coe.gateway.routes.config import Route
 from coe.gateway.routes.decision import Routing
 from coe.gateway.routes.facts import FACTS
-from coe.gateway.routes.identity import earlier_system_key, owner_of, salted, system_key, tools_key
+from coe.gateway.routes.identity import literal_system_key, owner_of, salted, system_key, tools_key
 from coe.gateway.routes.money import PART
 from coe.gateway.routes.prompts import Prompt, Prompts, in_line, plain
 
@@ -39,11 +39,11 @@ _SECRET = re.compile(
 
 
 @dataclass(slots=True)
-class LegacyScope:
-    """The clients and tools that may use a proof from release 0.3.0 or earlier, whose key names neither."""
+class InheritedScope:
+    """The clients and tools that may use a stored proof whose key names neither."""
 
     owners: list[str]
-    """`owner_of` each client that the route had by then. No other client contributed to the proof."""
+    """`owner_of` each client that the route had when the proof was stored. No other client contributed to the proof."""
     tools: str = ""
     """`tools_key` of the first request that has used the proof since."""
 
@@ -59,8 +59,8 @@ class Tasks:
     """Task -> its entry in `Route.tasks`."""
     examples: dict[str, int] = field(default_factory=dict)
     """Task -> the number of assistant messages that all its requests have. These are few-shot examples, not turns."""
-    inherited: dict[str, LegacyScope] = field(default_factory=dict)
-    """Task from an earlier release -> who may use its proof."""
+    inherited: dict[str, InheritedScope] = field(default_factory=dict)
+    """Task whose key names neither an owner nor tools -> who may use its proof."""
     owners: dict[str, str] = field(default_factory=dict)
     """Task -> `owner_of` its requests. Only the bill has the clients' names, so deleting them there suffices."""
 
@@ -151,26 +151,26 @@ class Tasks:
         return None
 
     def _existing_task(self, kind: str, prompt: Prompt, key: str, entry: str, proofs: Container[str]) -> str | None:
-        """Return the text task with evidence under the current `key`, or under a key of an earlier release."""
+        """Return the text task with evidence under the current `key`, or under a key without an owner."""
         task = f"{kind} {key}"
         if task in proofs:
             return task
 
-        legacy_keys = [prompt.key]
-        if not prompt.system and not entry:  # release 0.2.0 had one proof for all prompts without a system prompt
-            legacy_keys.append(NO_SYSTEM_PROMPT)
-        for legacy_key in legacy_keys:
-            task = f"{kind} {legacy_key}"
+        inherited_keys = [prompt.key]
+        if not prompt.system and not entry:  # one inherited proof may cover all prompts without a system prompt
+            inherited_keys.append(NO_SYSTEM_PROMPT)
+        for inherited_key in inherited_keys:
+            task = f"{kind} {inherited_key}"
             if task in proofs and self._may_inherit(task, prompt.owner):
                 return task
         return None
 
     def _system_key(self, request: Mapping[str, Any]) -> str:
-        """Return the key of the system prompt, in the form of an earlier release if a proof still has that."""
+        """Return the key of the system prompt, in its literal form if an inherited proof has that."""
         if self.inherited:
-            legacy_key = earlier_system_key(request)
-            if any(task.endswith(legacy_key) for task in self.inherited):
-                return legacy_key
+            inherited_key = literal_system_key(request)
+            if any(task.endswith(inherited_key) for task in self.inherited):
+                return inherited_key
         return system_key(request)
 
     def _structured_task(
@@ -187,9 +187,9 @@ class Tasks:
         tools = tools_key(request) if comparison.tools and not any_tools else ""
 
         if self.inherited:
-            key = earlier_system_key(request, comparison.schema)
+            key = literal_system_key(request, comparison.schema)
             task = f"{comparison.kind} {salted(key, salt) if salt else key}"
-            # All agents without a system prompt used to share one proof, named after the tools of one of them.
+            # All agents without a system prompt have this key, and the proof is named after the tools of one of them.
             # Only that agent inherits it. A system prompt or a salt already identifies the agent.
             is_same_agent = (
                 not tools or system_prompt or salt or self.names.get(task) == in_line(", ".join(comparison.tools))
@@ -205,7 +205,7 @@ class Tasks:
         return f"{comparison.kind} {key}"
 
     def _may_inherit(self, task: str, owner: str, tools: str = "") -> bool:
-        """Return whether a request with this owner and these tools may use a proof from an earlier release."""
+        """Return whether a request with this owner and these tools may use an inherited proof."""
         scope = self.inherited.get(task)
         if scope is None or owner not in scope.owners:
             return False

@@ -88,7 +88,7 @@ def charges_of(project: ClassifierProject, export: Export | None, period: Billin
     paid = as_paid([*lines, *job_lines], [*usage, *job_usage], export, period)
 
     settings = project.file.service.billing
-    notes += split_notes(paid.charges, days, settings, period)
+    notes += split_notes(days, settings)
     charges = tuple(by_team(paid.charges, days, settings, period))
     return replace(paid, charges=charges, notes=(*paid.notes, *notes), shortfall=tuple(missed_slos(reports)))
 

@@ -14,6 +14,7 @@ from coe.gateway.routes.logs import read_log
 from coe.llm.bodies import object_in
 from coe.project.folder import ProjectFolder
 from coe.project.gateway.log_files import entries
+from coe.project.load.curve import project_load
 from coe.project.running import running
 from coe.simulator.arrivals import poisson, stream
 from coe.web.load import open_loop, request_bytes
@@ -34,15 +35,16 @@ def bench_routes(
     token: str | None = None,
     log: Path | None = None,
 ) -> str:
-    """Send requests to the first route, by default at the promised load; returns the result in a few lines.
+    """Send requests to the first route, by default at the promised peak load; returns the result in a few lines.
 
     log: its requests are sent, each once at most, since repetitions would count as evidence. Otherwise they are made up.
     """
-    state, promise = running(project), project.file.promise
+    state = running(project)
     if (url := url or (state.url if state else None)) is None:
         raise Unavailable(f"no running service was found; run `{Command('up')}`, or pass --url")
-    if (rate := load or (promise.load if promise else None)) is None:
+    if not load and project.file.promise is None:
         raise InvalidInput(Problem("--load", "is required, because coe.yaml sets no load", remedy="add --load 1/s"))
+    rate = load or project_load(project).peak_per_s
     if not url.startswith(("http://", "https://")):
         raise InvalidInput(Problem("--url", "must be a URL such as http://127.0.0.1:8000", url))
     if token and not token.isprintable():

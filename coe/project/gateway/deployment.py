@@ -8,6 +8,7 @@ from typing import Any
 
 from coe.deploy import local_cluster, service
 from coe.deploy.applications import FOLDER_ENV, GATEWAY
+from coe.deploy.cancellation import cancellable
 from coe.deploy.connection import connected
 from coe.deploy.flow import stop_conflicts
 from coe.deploy.node_groups import check_reached
@@ -33,7 +34,7 @@ from coe.project.rollout import (
 )
 from coe.project.running import RunningService
 from coe.project.shared_serve import join_serve
-from coe.project.stop_requests import obey_requests, watch_requests
+from coe.project.stop_requests import watch_requests
 from coe.storage import files
 from coe.types import Fleet
 
@@ -77,7 +78,7 @@ class GatewayRollout:
     def _deploy(self, address: str, *, replace: bool) -> RunningService:
         project = self.project
         project.cache.make_folder()
-        with obey_requests(project, watch_requests(project)), connected(address):
+        with cancellable(watch_requests(project)), connected(address):
             self._check_cluster()
             identity = resolve_service(project, Intent("deploy", lambda name: Command("up", "--name", name), address))
             mount = find_place(project, identity, address, project.file.service.route_prefix, replace=replace)

@@ -191,12 +191,11 @@ def _rate_interval(claim: Claim, lost: int, gained: int, n: int) -> tuple[float,
     return -excess_upper_bound(gained, lost, n, tail), excess_upper_bound(lost, gained, n, tail)
 
 
-def claimed(certificate: Certificate, *, is_stable: bool = False) -> str:
-    """The claim of a certificate, without its confidence. is_stable: worded as in earlier releases' JSON reports."""
+def claimed(certificate: Certificate) -> str:
+    """The claim of a certificate, without its confidence."""
     reference, epsilon = certificate.reference, certificate.epsilon
     if certificate.claim == "excess":
-        limits = f"finds {certificate.of_classes}" if is_stable else certificate.recall_limits
-        by_class = f", and {limits}" if certificate.classes else ""
+        by_class = f", and {certificate.recall_limits}" if certificate.classes else ""
         if epsilon < 0:
             return f"at least {formatting.points(-epsilon)} more accurate than {reference}{by_class}"
         return f"at most {formatting.points(epsilon)} less accurate than {reference}{by_class}"
@@ -228,7 +227,7 @@ def claim_in_words(plan: Plan) -> str:
         bound = f"lower bound {formatting.points(-claim.upper_bound)}"
     of_queries = "" if claim.claim == "excess" else " of queries"
     return (
-        f"with {formatting.percent(1 - claim.delta, 0)} confidence, {claimed(claim, is_stable=True)}{of_queries} "
+        f"with {formatting.percent(1 - claim.delta, 0)} confidence, {claimed(claim)}{of_queries} "
         f"({counts}, {bound}; {claim.method})"
     )
 

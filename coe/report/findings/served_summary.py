@@ -30,6 +30,7 @@ from coe.report.summary import (
 from coe.report.sums.usage import Usage
 from coe.router.audits import audits_can_refute
 from coe.router.scaling import calls_per_query
+from coe.storage.migrations.plans import has_estimated_price
 from coe.types import Placement, Plan
 from coe.types.base import significant
 
@@ -62,7 +63,7 @@ def served_summary(
         return planned
 
     month = comparison.month
-    has_real_prices = not (is_stand_in(plan) or any(offer.has_estimated_price for offer in plan.offers))
+    has_real_prices = not (is_stand_in(plan) or has_estimated_price(plan))
     is_metered = has_real_prices and month.mistakes_usd is None
     spending = Evidence("measured" if is_metered else "estimated", f"over {formatting.duration(usage.window.seconds)}")
     baseline = _baseline(comparison, usage)

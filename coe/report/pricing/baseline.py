@@ -268,7 +268,7 @@ def _rent_range(plan: Plan, rate_per_s: float) -> tuple[float, float] | None:
 
     highest = rents[min(load for load in rents if load >= rate_per_s)]
 
-    # Plans up to release 0.7.0 have only upper bounds at other loads, from which no lower bound follows.
+    # A cost that is not exact is an upper bound, from which no lower bound follows.
     exact_loads = rents.keys() & {planned_per_s, *(point.rate_per_s for point in plan.loads if point.is_single_exact)}
     higher_per_s = min(load for load in exact_loads if load >= rate_per_s)
 

@@ -12,14 +12,11 @@ from collections import defaultdict
 from collections.abc import Iterator, Mapping, Sequence
 from dataclasses import replace
 
-from coe.cost.charges import grouped, scaled, total_usd
-from coe.report import formatting
+from coe.cost.charges import grouped, scaled
 from coe.types.billing import BillingPeriod, BillingSettings, Charge
 from coe.types.sums import HourSums
 
 NO_TEAM = ""
-UNFAIR_SHARE = 0.05
-"""A note proposes `split: work` if it would lower a team's part by more than this share of the total."""
 
 Weights = dict[str, float]
 
@@ -63,28 +60,12 @@ def by_team(
     return divided
 
 
-def split_notes(
-    charges: Sequence[Charge], days: Mapping[float, HourSums], settings: BillingSettings, period: BillingPeriod
-) -> Iterator[str]:
-    """Yield the limits of the split. The arguments are those of `by_team`."""
-    if settings.split == "work":
-        queries = sum(sum(sums.teams.values()) for sums in days.values())
-        recorded = sum(work.queries for sums in days.values() for work in sums.work.values())
-        if recorded < queries:
-            yield f"{queries - recorded:,} of the teams' queries have no recorded cost, and count as average ones."
-        return
-
-    by_queries = _usd_by_team(by_team(charges, days, settings, period))
-    by_work = _usd_by_team(by_team(charges, days, settings.model_copy(update={"split": "work"}), period))
-    excess_usd = {team: usd - by_work.get(team, 0.0) for team, usd in by_queries.items() if team != NO_TEAM}
-
-    team = max(excess_usd, key=excess_usd.__getitem__, default=None)
-    if team is not None and excess_usd[team] > UNFAIR_SHARE * total_usd(charges):
-        yield (
-            f"Each day is split by its queries, so {team} pays {formatting.usd(by_queries[team])}. By the work that it "
-            f"caused, it would pay {formatting.usd(by_work.get(team, 0.0))}: write "
-            "`service: {billing: {split: work}}`."
-        )
+def split_notes(days: Mapping[float, HourSums], settings: BillingSettings) -> Iterator[str]:
+    """Yield a note if the split by work has to estimate the cost of some queries."""
+    queries = sum(sum(sums.teams.values()) for sums in days.values())
+    recorded = sum(work.queries for sums in days.values() for work in sums.work.values())
+    if settings.split == "work" and recorded < queries:
+        yield f"{queries - recorded:,} of the teams' queries have no recorded cost, and count as average ones."
 
 
 def _queries(sums: HourSums) -> Weights:
@@ -124,7 +105,3 @@ def _divide(line: Charge, weights: Weights) -> list[Charge]:
     _, billed_usd, list_usd = line.costs
     whole = replace(line, billed_usd=billed_usd, list_usd=list_usd)
     return [replace(scaled(whole, share), team=team) for team, share in _times(weights, 1.0).items()] or [line]
-
-
-def _usd_by_team(charges: Sequence[Charge]) -> Weights:
-    return {team: total_usd(lines) for team, lines in grouped(charges, lambda charge: charge.team).items()}

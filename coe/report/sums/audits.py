@@ -114,7 +114,7 @@ class Audited(FrozenModel):
     by_class: tuple[tuple[int, Count, Count], ...] = ()
     """Index of a class or label, the compared queries that the last tier gave it to, and those answered alike."""
     strictness: Count = 0
-    """The percentage of early answers that `tighten` escalates; a number of steps in ledgers up to release 0.5.0."""
+    """The percentage of early answers that `tighten` escalates, or else the steps in `Auditing.strictness`."""
     window_start_s: float | None = None
     window_end_s: float | None = None
     window_observed: Count = 0

@@ -11,6 +11,7 @@ from dataclasses import dataclass, field, fields
 
 import numpy as np
 
+from coe.storage.migrations.ledgers import batch_times
 from coe.types import BoolArray, IntArray
 from coe.types.batch_times import BatchTimes
 from coe.types.records import STARTING, BatchRun, NodeSpan
@@ -100,12 +101,10 @@ class CallTotals:
 
     def _add_time(self, run: BatchRun | CallSums) -> None:
         times = self.audit_times if run.audit else self.times
-        if not isinstance(run, CallSums):
+        if isinstance(run, CallSums):
+            times.merge(batch_times(run))
+        else:
             times.add(run.items, run.busy_s)
-        elif run.times.cells:
-            times.merge(run.times)
-        elif run.calls:  # The sums of earlier releases have only each hour's means.
-            times.add(run.items / run.calls, run.busy_s / run.calls, run.calls)
 
     def merge(self, other: CallTotals) -> None:
         """Add other sums."""
@@ -142,10 +141,6 @@ class Totals:
         self.test_requests = 0
         self.test_reach: Counter[int] = Counter()
         self.calls: dict[CallKey, CallTotals] = defaultdict(CallTotals)
-
-    def __setstate__(self, state: dict[str, object]) -> None:
-        """Restore the sums of another router, which has no causes if it still runs release 0.10.0."""
-        vars(self).update({"causes": Counter(), **state})
 
     @property
     def answers(self) -> int:

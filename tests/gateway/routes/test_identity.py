@@ -7,7 +7,7 @@ from typing import Any
 
 import pytest
 
-from coe.gateway.routes.identity import earlier_system_key
+from coe.gateway.routes.identity import literal_system_key
 from coe.gateway.routes.route_data import SECONDS_PER_DAY
 from coe.gateway.routes.state import MAX_TASKS, REQUESTS_TO_ADMIT, TOO_MANY_TASKS, RouteState
 from tests.gateway.routes.route_case import NUMBER, route
@@ -70,7 +70,7 @@ def test_new_task_is_forwarded_until_an_idle_one_is_evicted() -> None:
 
 def earlier(request: dict[str, Any], name: str) -> RouteState:
     """The state of release 0.3.0 after the client `shop` has proved a request's task."""
-    stored, key = json.loads(RouteState(route()).dump()), f"tool_calls {earlier_system_key(request)}"
+    stored, key = json.loads(RouteState(route()).dump()), f"tool_calls {literal_system_key(request)}"
     stored["proofs"] = {key: {"tallies": [{}], "worse": 0.02, "delta": 0.05, "status": "saving"}}
     stored["tasks"]["names"], stored["bill"]["by_client"] = {key: name}, {"2026-12": {"shop": {"requests": 300}}}
     return RouteState.load(json.dumps(stored), route(), 0.0)

@@ -3,7 +3,7 @@
 from functools import partial
 from typing import TYPE_CHECKING
 
-from coe.releases.modules import renamed
+from coe.storage.moved_modules import renamed
 
 if not TYPE_CHECKING:  # a type checker would accept any misspelled name
     __getattr__ = partial(renamed, __name__)

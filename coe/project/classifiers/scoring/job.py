@@ -11,7 +11,6 @@ from dataclasses import replace
 
 from coe.errors import TooManyFailures
 from coe.profiling.timing_sample import SAMPLE_ROWS
-from coe.project.by_class import AUTO
 from coe.project.cache import digest
 from coe.project.classifiers.check.recall_text import plan_recall_losses, recall_warning
 from coe.project.classifiers.project import ClassifierProject
@@ -26,7 +25,7 @@ from coe.project.classifiers.scoring.planning import JobPlanner
 from coe.project.classifiers.scoring.population import Population
 from coe.project.classifiers.scoring.reuse import TierSupply
 from coe.project.classifiers.scoring.state import JobState
-from coe.project.classifiers.scoring.table_notes import TableNotes, describe_id_types
+from coe.project.classifiers.scoring.table_notes import TableNotes
 from coe.project.classifiers.stages.long_texts import long_row_notes, uncertified_row_notes
 from coe.project.classifiers.stages.prompted_models import reply_warnings
 from coe.project.folder import locked
@@ -83,9 +82,6 @@ def run_job(
         project.progress(f"reading {source.name}", 1, 1)
         if state.job.is_finished:
             return notes.add_to_bill(records.bill_of(project, state.job))
-
-        if state.has_old_jobs:
-            notes = replace(notes, warnings=(*notes.warnings, *describe_id_types(source, scoring.sample)))
 
         runner = PassRunner(source, sample.layout, state.stores, state.open_meter(), project.progress)
         backends = Backends(scoring, options, pool, state, runner, sample.read_cost, stack)
@@ -155,14 +151,7 @@ def _long_row_notes(scoring: ScoringProject, pool: Pool, sample: PilotRows) -> I
 
 def _guarantee_notes(project: ClassifierProject, plan: Plan | None, sample: PilotRows) -> Iterator[str]:
     """Yield the warnings about rare classes and long texts that the job's certificate does not protect."""
-    promise = project.file.promise
     if plan is None:
-        if (
-            promise is not None
-            and promise.each_class == AUTO
-            and not project.file.has_table_value("promise.each_class")
-        ):
-            yield "`each_class` is not certified for a table. To use the project's cascade, add --certified."
         return
 
     yield from uncertified_row_notes(plan, sample.shared.x)

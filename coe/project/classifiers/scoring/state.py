@@ -52,14 +52,11 @@ class JobState:
     job: Job
     is_new = False
     """Whether this run has created the job."""
-    has_old_jobs: bool
-    """Whether the project has jobs of 0.4.0, so that its programs may rely on the defaults of that release."""
 
     def __init__(
         self, project: ProjectFolder, source: TableSource, layout: Layout, max_failed: float, stack: ExitStack
     ) -> None:
-        self.has_old_jobs = any(not job.shares_answers for job in records.jobs_of(project))
-        self.failure_limit = FailureLimit(source.name, source.rows, max_failed, self.has_old_jobs)
+        self.failure_limit = FailureLimit(source.name, source.rows, max_failed)
         self._project = project
         self._source = source
         self._stack = stack

@@ -50,17 +50,6 @@ class TableNotes:
         return replace(bill, notes=(*self.warnings, *bill.notes), estimate=estimate)
 
 
-def describe_id_types(source: TableSource, sample: TableSample) -> Iterator[str]:
-    """Yield a warning if IDs keep their type that 0.4.0 wrote as strings."""
-    is_parquet = source.row_bytes > 0
-    names = [column.name for column in sample.copied if not column.is_text]
-    if names and not is_parquet:
-        yield (
-            f"The IDs in {few(names)} keep their type, but coe 0.4.0 wrote such IDs as strings. For strings, add "
-            "--string-ids, and --overwrite if the output exists."
-        )
-
-
 def _describe_columns(source: TableSource, sample: TableSample, layout: Layout) -> Iterator[str]:
     if len(layout.features) > 1 and layout.pool.is_array:
         yield f"The models get these columns, in this order: {few(layout.features)}."
