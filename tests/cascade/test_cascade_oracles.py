@@ -290,4 +290,4 @@ def test_reference_with_a_missing_answer_is_rejected() -> None:
     answers[250, MEMBERS.index("large")] = -1
     incomplete = replace(table, answers=answers)
     with pytest.raises(InvalidInput, match="'large'.*an answer for every item.*no answer for 1 of 100.*item-00250"):
-        certify(search(incomplete, factories.SERVICE_S, "large", 0.1, 0.1), incomplete)
+        certify(search(table, factories.SERVICE_S, "large", 0.1, 0.1), incomplete)

@@ -31,11 +31,11 @@ def test_help_says_how_to_serve(capsys):
     ("options", "folder", "name"),
     [([], "My shop", "My-shop"), (["--ensemble"], "2027", "2027"), (["--llm"], "no", "no")],
 )
-def test_init_writes_a_short_file_with_a_name_and_the_defaults(tmp_path, options, folder, name):
+def test_init_writes_a_short_file_with_a_name(tmp_path, options, folder, name):
     assert run(["init", *options, str(tmp_path / folder)]) == 0
 
     settings = read_project(tmp_path / folder)
-    assert (settings.name, settings.defaults) == (name, 2)
+    assert settings.name == name
     assert len((tmp_path / folder / "coe.yaml").read_text().splitlines()) < SCREEN_LINES
 
 

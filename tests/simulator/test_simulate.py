@@ -169,7 +169,7 @@ def test_the_figures_of_a_run_match_its_ledger() -> None:
     answers = [record for record in records if isinstance(record, Answer)]
     batches = [record for record in records if isinstance(record, BatchRun)]
 
-    latency_s = np.array([answer.latency_s for answer in answers])
+    latency_s = np.array([answer.done_s - answer.arrival_s for answer in answers])
     assert run.figures.latency_mean_s == pytest.approx(latency_s.mean())
     assert run.figures.latency_p50_s == pytest.approx(np.quantile(latency_s, 0.5))
     assert run.figures.latency_p99_s == pytest.approx(np.quantile(latency_s, 0.99))

@@ -142,7 +142,7 @@ def test_all_errors_are_reported_with_their_lines(tmp_path: Path) -> None:
         ("\x7fELF", "is not valid YAML"),
         ("kind: cascade\nversion: 1\ntiers: &a [*a]\n", "is not a valid coe file, got maximum recursion depth"),
         ("kind: cascade\nversion: " + "9" * 5000, "is not a valid coe file, got Exceeds the limit"),
-        ("kind: cascade\nname: !!set {a}\n", "contains an unsupported value"),
+        ("kind: cascade\ntiers: !!set {a}\n", "contains an unsupported value"),
         ("kind: [cascade]\n", "must be a file of kind cascade"),
     ],
     ids=[
