@@ -75,7 +75,7 @@ def test_before_the_first_request_it_gives_the_address(look: Look) -> None:
 
 def test_a_newcomer_sees_what_is_saved_and_what_waits_without_scrolling(look: Look) -> None:
     """Two requests are watched, for 240 millionths of a dollar each, and cheap models answer four for 40 instead of 200."""
-    with served(confirm=True) as case:
+    with served(watch_only=True) as case:
         for status, requests in (("watching", 2), ("saving", 4), ("proved", 0)):
             set_status(case, status)  # type: ignore[arg-type]
             for _ in range(requests):

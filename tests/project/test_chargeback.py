@@ -2,8 +2,6 @@
 
 import pytest
 
-from coe.cli.main import run
-from coe.project.file import read_project
 from coe.report.views.statement import render_statement
 from coe.router.queries import Answers, QueryCost
 from coe.storage import files
@@ -21,21 +19,20 @@ def quiet_weekend(hour):
     return {"probe": (1, 0.001)} | ({"search": (97, 0.097)} if hour < 24 else {})
 
 
-def test_by_default_each_day_is_split_by_its_queries_and_a_note_proposes_the_work(tmp_path):
+def test_by_queries_each_day_is_split_alone(tmp_path):
+    serve(tmp_path, THREE_DAYS, traffic=quiet_weekend)
+
+    result = november(tmp_path, billing="split: queries")
+
+    assert usd(result, team="probe") == pytest.approx(usd(result) * (2 + 1 / 98) / 3)
+
+
+def test_by_default_a_probe_pays_its_share_of_the_month(tmp_path):
     serve(tmp_path, THREE_DAYS, traffic=quiet_weekend)
 
     result = november(tmp_path)
 
-    assert usd(result, team="probe") == pytest.approx(usd(result) * (2 + 1 / 98) / 3)
-    assert any("probe pays" in note and "{split: work}" in note for note in result.notes)
-
-
-def test_by_work_a_probe_pays_its_share_of_the_month(tmp_path):
-    serve(tmp_path, THREE_DAYS, traffic=quiet_weekend)
-
-    result = november(tmp_path, billing="split: work")
-
-    assert usd(result) == pytest.approx(usd(november(tmp_path)))
+    assert usd(result) == pytest.approx(usd(november(tmp_path, billing="split: queries")))
     assert usd(result, team="probe") == pytest.approx(0.03 * usd(result))
     assert usd(result, team="search") == pytest.approx(0.97 * usd(result))
 
@@ -43,8 +40,8 @@ def test_by_work_a_probe_pays_its_share_of_the_month(tmp_path):
 def test_a_team_whose_queries_escalate_pays_more(tmp_path):
     serve(tmp_path, range(24), traffic=lambda _: {"easy": (10, 0.01), "hard": (10, 0.09)})
 
-    by_queries = november(tmp_path)
-    by_work = november(tmp_path, billing="split: work")
+    by_queries = november(tmp_path, billing="split: queries")
+    by_work = november(tmp_path)
 
     assert usd(by_queries, team="hard") == pytest.approx(usd(by_queries, team="easy"))
     assert usd(by_work, team="hard") == pytest.approx(9 * usd(by_work, team="easy"))
@@ -54,7 +51,7 @@ def test_a_team_whose_queries_escalate_pays_more(tmp_path):
 def test_idle_time_can_stay_on_its_own_line(tmp_path):
     serve(tmp_path, THREE_DAYS, traffic=quiet_weekend)
 
-    result = november(tmp_path, billing="split: work, idle: separate")
+    result = november(tmp_path, billing="idle: separate")
 
     idle_usd = 72 * (0.72 + 3.6) - 2.4
     assert usd(result, team="") == usd(result, use="idle") == pytest.approx(idle_usd)
@@ -63,15 +60,27 @@ def test_idle_time_can_stay_on_its_own_line(tmp_path):
 
 
 def test_queries_without_a_recorded_cost_count_as_average_ones(tmp_path):
-    """Ledgers up to release 0.6.0 have only each team's queries."""
     serve(tmp_path, range(12), traffic=lambda _: {"old": (20, None)})
     serve(tmp_path, range(12, 24), traffic=lambda _: {"easy": (10, 0.01), "hard": (10, 0.09)})
 
-    result = november(tmp_path, billing="split: work")
+    result = november(tmp_path)
 
     shares = [usd(result, team=team) / usd(result) for team in ("old", "easy", "hard")]
     assert shares == pytest.approx([0.5, 0.05, 0.45])
     assert "240 of the teams' queries have no recorded cost, and count as average ones." in result.notes
+
+
+def test_a_ledger_without_any_recorded_cost_is_split_whole_by_the_months_queries(tmp_path):
+    def only_queries(hour):
+        return {team: (queries, None) for team, (queries, _) in quiet_weekend(hour).items()}
+
+    serve(tmp_path, THREE_DAYS, traffic=only_queries)
+
+    result = november(tmp_path)
+
+    assert usd(result) == pytest.approx(usd(november(tmp_path, billing="split: queries")))
+    assert usd(result, team="probe") == pytest.approx(0.03 * usd(result))
+    assert usd(result, team="search") == pytest.approx(0.97 * usd(result))
 
 
 def test_a_requests_cost_is_counted_for_its_token(tmp_path):
@@ -84,12 +93,3 @@ def test_a_requests_cost_is_counted_for_its_token(tmp_path):
     policy.release(RequestContext("id", "search", answers=answers))
 
     assert counted == [("search", 2, 0.75)]
-
-
-def test_coe_init_proposes_the_split_by_work(tmp_path):
-    (tmp_path / "small.onnx").write_bytes(b"\x08\x07")
-    (tmp_path / "test.csv").write_text("x,label\n1,a\n2,b\n")
-
-    assert run(["init", str(tmp_path)]) == 0
-
-    assert read_project(tmp_path).service.billing.split == "work"

@@ -221,48 +221,46 @@ def test_task_blocked_by_a_missing_price_in_an_earlier_release_restarts() -> Non
 
 
 def test_proved_task_waits_for_operator_approval() -> None:
-    """`confirm` is the name of `watch_only` in release 0.2.0."""
-    for name in ("watch_only", "confirm"):
-        state = RouteState(route(**{name: True}))
-        (proved,) = serve(state, 1_000, worse=0.0)
-        assert proved.status == "proved"
-        assert state.routing_for(NUMBER, 0.0, 0.9).action == "forward"
-        said = r"large is in shadow mode .* could answer 1 task \(\$.* so far\) for \d\d% less: approve"
-        assert re.match(said, waits_for_consent(state))
-        without = RouteState.load(state.dump(), route(), 0.0)
-        (change,) = state.confirm(proved.task, 0.0)
-        assert change.status == "saving"
-        for each in (state, without):
-            assert each.routing_for(NUMBER, 0.0, 0.9).action == "ask_first"
-            assert not waits_for_consent(each)
+    state = RouteState(route(watch_only=True))
+    (proved,) = serve(state, 1_000, worse=0.0)
+    assert proved.status == "proved"
+    assert state.routing_for(NUMBER, 0.0, 0.9).action == "forward"
+    said = r"large is in shadow mode .* could answer 1 task \(\$.* so far\) for \d\d% less: approve"
+    assert re.match(said, waits_for_consent(state))
+    without = RouteState.load(state.dump(), route(), 0.0)
+    (change,) = state.confirm(proved.task, 0.0)
+    assert change.status == "saving"
+    for each in (state, without):
+        assert each.routing_for(NUMBER, 0.0, 0.9).action == "ask_first"
+        assert not waits_for_consent(each)
 
 
-# --- What is counted ---
+- What is counted ---
 
 
-@given(st.lists(st.tuples(*[st.sampled_from([0, 1, 2, ABSTAINED, MISSING_VOTE])] * 4), max_size=30))
-def test_tallies_match_a_direct_count(said: list[tuple[int, ...]]) -> None:
-    """Three models, of which any two, two of three, and all three may answer; against a count by hand."""
-    state = RouteState(route(ask=["mini", "llama", "flash"]))
-    for n_sent, groups in enumerate(said, start=1):
-        if watched(state, *groups) or only(state).dropped_models:  # later requests would not reach all models
-            said = said[:n_sent]
-            break
-    asked = ("mini", "llama", "flash")
-    known = [
-        [g for g in said if g[3] != MISSING_VOTE and _is_known(_votes(g, tier, asked), tier)]
-        for tier in state.route.ask
-    ]
-    if not said:
-        return
-    assert only(state).seen == sum(any(g is one for own in known for one in own) for g in said)
-    for way, (tier, tally) in enumerate(zip(state.route.ask, only(state).tallies, strict=True)):
-        early = worse = 0
-        for groups in known[way]:
-            counts = Counter(_votes(groups, tier, asked))
-            agreed = [answer for answer, count in counts.items() if answer >= 0 and count >= (tier.quorum or 1)]
-            early, worse = early + len(agreed), worse + (agreed != [] and agreed != [groups[3]])
-        assert (only(state).known(way), tally.early, tally.worse) == (len(known[way]), early, worse)
+en(st.lists(st.tuples(*[st.sampled_from([0, 1, 2, ABSTAINED, MISSING_VOTE])] * 4), max_size=30))
+test_tallies_match_a_direct_count(said: list[tuple[int, ...]]) -> None:
+"""Three models, of which any two, two of three, and all three may answer; against a count by hand."""
+state = RouteState(route(ask=["mini", "llama", "flash"]))
+for n_sent, groups in enumerate(said, start=1):
+    if watched(state, *groups) or only(state).dropped_models:  # later requests would not reach all models
+        said = said[:n_sent]
+        break
+asked = ("mini", "llama", "flash")
+known = [
+    [g for g in said if g[3] != MISSING_VOTE and _is_known(_votes(g, tier, asked), tier)]
+    for tier in state.route.ask
+]
+if not said:
+    return
+assert only(state).seen == sum(any(g is one for own in known for one in own) for g in said)
+for way, (tier, tally) in enumerate(zip(state.route.ask, only(state).tallies, strict=True)):
+    early = worse = 0
+    for groups in known[way]:
+        counts = Counter(_votes(groups, tier, asked))
+        agreed = [answer for answer, count in counts.items() if answer >= 0 and count >= (tier.quorum or 1)]
+        early, worse = early + len(agreed), worse + (agreed != [] and agreed != [groups[3]])
+    assert (only(state).known(way), tally.early, tally.worse) == (len(known[way]), early, worse)
 
 
 def _votes(groups: tuple[int, ...], tier: Tier, asked: tuple[str, ...]) -> list[int]:

@@ -148,7 +148,7 @@ def test_task_can_override_route_settings() -> None:
         judge="person",
         tasks={
             "Which TEAM": {"answers": ["billing", "sales"]},
-            "checkout": {"worse": "9%", "confirm": True, "judge": None},
+            "checkout": {"worse": "9%", "watch_only": True, "judge": None},
         },
     )
     for n in range(150):
