@@ -20,7 +20,6 @@ from coe.ledger.sums_file import replace_file
 from coe.project.layout import HELD_OUT_FILE, TRAINING_FILE
 
 _VERSION = 2
-"""In version 1, the history also held the state that is now in `coe.project.rounds`."""
 _COLUMNS = tuple(field.name for field in fields(AnsweredRows) if field.name != "x")
 
 

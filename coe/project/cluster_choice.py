@@ -8,7 +8,6 @@ from __future__ import annotations
 
 import logging
 import os
-import time
 from typing import Protocol
 
 from coe.deploy import local_cluster
@@ -16,7 +15,7 @@ from coe.deploy.reachability import is_reachable
 from coe.errors import Command, InvalidInput, Problem, command_application
 from coe.project.cache import ProjectCache
 from coe.project.layout import STATE
-from coe.project.services import Service, add_to_index, read_index
+from coe.project.services import Service, read_index
 
 log = logging.getLogger("coe")
 
@@ -67,14 +66,6 @@ def check_cluster_choice(project: Checkout, address: str | None, *command: str) 
 
     effect = f", so this uses that of the last `coe up`, {chosen}" if chosen in up_clusters else ""
     log.warning("this project has run on several clusters%s. To choose one:\n%s", effect, commands)
-
-
-def mark_as_last_up(project: Checkout) -> None:
-    """Note in `.coe` that `coe up` is deploying the resolved service, which later commands then follow."""
-    if (service := project.cache.service) is not None and service.id:
-        fields = {"up_s": time.time(), "up_ray_address": os.environ.get("RAY_ADDRESS", "")}
-        project.cache.service = service.model_copy(update=fields)
-        add_to_index(project.cache.folder, project.cache.service)
 
 
 def _has_up_state(project: Checkout, service: Service) -> bool:

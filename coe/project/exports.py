@@ -6,7 +6,7 @@ import os
 import re
 from collections.abc import Iterable
 from contextlib import suppress
-from dataclasses import dataclass
+from dataclasses import asdict, dataclass
 from datetime import UTC, datetime
 from pathlib import Path
 
@@ -19,7 +19,6 @@ from coe.project.rounds import read_rounds
 from coe.storage.permissions import private_folder
 from coe.storage.versioned import read_fields, write_fields
 from coe.types import FloatArray
-from coe.types.sums import HOUR_S
 
 _AGE_FILE = ".export.json"
 
@@ -29,6 +28,19 @@ _UNFINISHED_FILE = re.compile(r"\.[0-9a-f]{32}\.tmp|\.(\.export|round)\.json\.\w
 _IMAGE_FILE = re.compile(r"\d{6,}\.(png|webp|jpg)")
 _EXPORT_FILES = ("rows.jsonl", "rows.npz", TRAINING_FILE, HELD_OUT_FILE, SETTINGS_FILE, _AGE_FILE)
 """In the order of their deletion, so that an interrupted one still knows the age."""
+
+
+@dataclass(frozen=True)
+class ExportAge:
+    """The record by which an export expires. The one in `.coe/recent` itself is that of `last.inputs`.
+
+    Attributes:
+        oldest_s: The time of the oldest query.
+        is_kept: Whether it was exported without a retention, so that only the next export deletes it.
+    """
+
+    oldest_s: float
+    is_kept: bool = False
 
 
 @dataclass(frozen=True)
@@ -42,13 +54,20 @@ class Export:
         """Whether it has the rows of a retraining round."""
         return (self.folder / SETTINGS_FILE).exists()
 
-    def oldest_query_s(self, input_hours: float) -> float:
-        """Return the time of the oldest query. Up to 0.9.0, exports did not record it, so it is estimated."""
-        with suppress(OSError, ValueError, KeyError, TypeError):
-            return float(read_fields(self.folder / _AGE_FILE)["oldest_s"])
+    @property
+    def written_s(self) -> float:
+        """The time of the export."""
+        return exported_s([self.folder]) or self.folder.stat().st_mtime
 
-        written_s = exported_s([self.folder]) or self.folder.stat().st_mtime
-        return float(query_times_s(self.folder / TRAINING_FILE).min(initial=written_s - input_hours * HOUR_S))
+    @property
+    def age(self) -> ExportAge:
+        """Its recorded age. A folder without that record is kept."""
+        return read_age(self.folder) or ExportAge(self.written_s, is_kept=True)
+
+    def own_files(self) -> list[Path]:
+        """Return the files that `coe` wrote, in the order of their deletion."""
+        named = (self.folder / name for name in _EXPORT_FILES)
+        return [*_files_like(_IMAGE_FILE, self.folder), *unfinished_files(self.folder), *filter(Path.exists, named)]
 
     def count_queries(self) -> int:
         """Return the number of live queries, including those for training."""
@@ -64,13 +83,18 @@ class Export:
         from coe.data.named_images import named_images  # imports the table readers, which a gateway lacks
 
         images = _files_like(_IMAGE_FILE, self.folder)
+        spared: set[Path] = set()
         for table in data_files if images else ():
             with suppress(CoeError, OSError):  # not a table
                 named = named_images(table, project)
-                images = [path for path in images if path.resolve() not in named]
+                spared |= {path for path in images if path.resolve() in named}
 
-        for path in (*images, *unfinished_files(self.folder), *(self.folder / name for name in _EXPORT_FILES)):
-            path.unlink(missing_ok=True)
+        if spared:  # they expire once the data no longer names them
+            spared.add(self.folder / _AGE_FILE)
+
+        for path in self.own_files():
+            if path not in spared:
+                path.unlink(missing_ok=True)
         with suppress(OSError):
             self.folder.rmdir()
 
@@ -81,8 +105,26 @@ def create_export(cache: ProjectCache, oldest_s: float, now_s: float) -> Path:
     name = f"{datetime.fromtimestamp(now_s, UTC):{_TIME_FORMAT}}-{os.urandom(3).hex()}"
 
     folder = private_folder(cache.path(f"{EXPORTS}/{name}"))
-    write_fields(folder / _AGE_FILE, {"oldest_s": oldest_s})
+    write_age(folder, ExportAge(oldest_s))
     return folder
+
+
+def read_age(folder: Path) -> ExportAge | None:
+    """Return the record in an export's folder, or None if it is missing or damaged."""
+    with suppress(OSError, ValueError, KeyError, TypeError):
+        fields = read_fields(folder / _AGE_FILE, kind="export_age")
+        return ExportAge(float(fields["oldest_s"]), bool(fields["is_kept"]))
+    return None
+
+
+def write_age(folder: Path, age: ExportAge) -> None:
+    """Replace the record in an export's folder."""
+    write_fields(folder / _AGE_FILE, asdict(age))
+
+
+def delete_age(folder: Path) -> None:
+    """Delete the record in an export's folder."""
+    (folder / _AGE_FILE).unlink(missing_ok=True)
 
 
 def list_exports(cache: ProjectCache) -> list[Export]:

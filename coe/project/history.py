@@ -7,7 +7,6 @@ the service's record (`coe.project.classifiers.service_record`).
 
 from __future__ import annotations
 
-import math
 import time
 from collections.abc import Iterator, Sequence
 from contextlib import suppress
@@ -56,11 +55,11 @@ class Release(FrozenModel):
         content: A digest of what it serves. Deploying the same content again makes no new release.
         files: The SHA-256 of each file, by its path in the project.
         executables: The files that may be executed.
-        models: A digest of its models alone. It is empty up to release 0.9.0, whose `content` had all uploads.
+        models: A digest of its models alone, if that is known.
         inputs: A digest of what its plan was made from, if that is known.
         replaced: The files that later deployments of this release have changed or removed, oldest first. No model
             mentions them, but one may find them by itself.
-        application: The Ray Serve application that ran it. It is empty up to release 0.10.0.
+        application: The Ray Serve application that ran it, if that is known.
         cluster: The address of that application's cluster, likewise.
     """
 
@@ -102,9 +101,8 @@ class History(FrozenModel):
         served: The fingerprint of the plan that serves the last release. It is empty from the start of an update until
             its success.
         pinned_s: The time of a rollback, after which `coe up` deploys only one release; None if there is no pin.
-        pinned_release_s: The `deployed_s` of that release. None stands for the last one.
-        pin_changed_s: The time at which the pin was last set or ended. It is None up to release 0.10.0.
-        obeys_pin: Whether this folder's `coe up` obeys the pin. Another clone's pin needs `service.shared_pin`.
+        pinned_release_s: The `deployed_s` of that release.
+        pin_changed_s: The time at which the pin was last set or ended.
         undone: The releases that rollbacks have removed, without their files.
         submission: The latest deployment, while its outcome is unknown.
         changed_s: The time of the last change. It increases even if the clocks of two clones differ.
@@ -116,8 +114,7 @@ class History(FrozenModel):
     served: str = ""
     pinned_s: float | None = None
     pinned_release_s: float | None = None
-    pin_changed_s: float | None = None
-    obeys_pin: bool = True
+    pin_changed_s: float = 0.0
     undone: tuple[Release, ...] = ()
     submission: Submission | None = None
     changed_s: float = 0.0
@@ -125,16 +122,10 @@ class History(FrozenModel):
     @property
     def pinned(self) -> Release | None:
         """The release that a rollback has pinned, or the one before it if another clone has undone that."""
-        if self.pinned_s is None or not self.releases:
+        if self.pinned_s is None or self.pinned_release_s is None or not self.releases:
             return None
 
-        until_s = math.inf if self.pinned_release_s is None else self.pinned_release_s
-        return next((r for r in reversed(self.releases) if r.deployed_s <= until_s), self.releases[0])
-
-    @property
-    def is_pinned_here(self) -> bool:
-        """Whether this folder's `coe up` deploys the pinned release instead of the project's plan."""
-        return self.pinned is not None and self.obeys_pin
+        return next((r for r in reversed(self.releases) if r.deployed_s <= self.pinned_release_s), self.releases[0])
 
     @property
     def used_files(self) -> set[str]:
@@ -150,8 +141,8 @@ class History(FrozenModel):
 
     def changed(self, **fields: object) -> History:
         """Return a copy with other values, which counts as newer than this one."""
-        changed_s = max(time.time(), self._last_change_s + 0.001)
-        pin_changed_s = changed_s if "pinned_s" in fields else self._last_pin_change_s
+        changed_s = max(time.time(), self.changed_s + 0.001)
+        pin_changed_s = changed_s if "pinned_s" in fields else self.pin_changed_s
         return self.model_copy(update={**fields, "changed_s": changed_s, "pin_changed_s": pin_changed_s})
 
     def with_release(self, release: Release | None, served: str) -> History:
@@ -186,7 +177,6 @@ class History(FrozenModel):
             releases=self.releases[:end],
             undone=(*self.undone, *undone)[-MAX_UNDONE:],
             served="" if undone else self.served,
-            obeys_pin=True,
             **pin,
         )
 
@@ -212,14 +202,14 @@ class History(FrozenModel):
 
     def merged(self, other: History) -> History:
         """Combine two copies, in either order: all releases that neither has undone, and the latest pin."""
-        older, newer = sorted((self, other), key=lambda history: (history._last_change_s, history.model_dump_json()))
+        older, newer = sorted((self, other), key=lambda history: (history.changed_s, history.model_dump_json()))
         undone = (*older.undone, *newer.undone)
         undone_s = {release.deployed_s for release in undone}
 
         union = _numbered_union((*older.releases, *newer.releases, *undone))
         releases = tuple(release for release in union if release.deployed_s not in undone_s)
         has_same_end = [r.deployed_s for r in releases[-1:]] == [r.deployed_s for r in newer.releases[-1:]]
-        pin = max(newer, older, key=lambda history: history._last_pin_change_s)
+        pin = max(newer, older, key=lambda history: history.pin_changed_s)
 
         fields = {
             "releases": releases,
@@ -227,8 +217,8 @@ class History(FrozenModel):
             "last_number": max([older.last_number, newer.last_number, *(release.number for release in union)]),
             "served": newer.served if has_same_end else "",
             "pinned_s": pin.pinned_s,
-            "pinned_release_s": pin._pin_target_s,
-            "pin_changed_s": pin._last_pin_change_s,
+            "pinned_release_s": pin.pinned_release_s,
+            "pin_changed_s": pin.pin_changed_s,
         }
         return newer.model_copy(update=fields)
 
@@ -238,28 +228,7 @@ class History(FrozenModel):
         kept = tuple(r for r in releases if r in releases[-MAX_RELEASES:] or r.deployed_s == pinned_s)
 
         last_number = max([self.last_number, *(release.number for release in kept)])
-        return self.model_copy(
-            update={"releases": kept, "last_number": last_number, "pinned_release_s": self._pin_target_s}
-        )
-
-    @property
-    def _last_change_s(self) -> float:
-        """`changed_s`, which histories of release 0.9.0 lack."""
-        return max(self.changed_s, self.pinned_s or 0.0, *(release.deployed_s for release in self.releases))
-
-    @property
-    def _pin_target_s(self) -> float | None:
-        """`pinned_release_s`, which histories of release 0.9.0 lack."""
-        if self.pinned_release_s is None and self.pinned is not None:
-            return self.pinned.deployed_s
-        return self.pinned_release_s
-
-    @property
-    def _last_pin_change_s(self) -> float:
-        """`pin_changed_s`. A history that lacks it may have ended a pin in its last change."""
-        if self.pin_changed_s is not None:
-            return self.pin_changed_s
-        return self.pinned_s or (self._last_change_s if self.releases else 0.0)
+        return self.model_copy(update={"releases": kept, "last_number": last_number})
 
     def up_command(self, *options: str) -> Command:
         """Return `coe up` with some options, for the service that this history describes."""
@@ -270,12 +239,6 @@ class History(FrozenModel):
         """The effect of the pin and how to end it, or an empty string."""
         if self.pinned_s is None or self.pinned is None:
             return ""
-        if not self.obeys_pin:
-            return (
-                f"Another clone rolled back to release {self.pinned.number} at {formatting.moment(self.pinned_s)}, and "
-                "its `coe up` keeps that release. To keep it in every clone, write `shared_pin: true` under `service`. "
-                f"To end the pin: {self.up_command('--resume')}"
-            )
         return (
             f"Since the rollback of {formatting.moment(self.pinned_s)}, the {'local ' if self.is_local else ''}service "
             f"is pinned to release {self.pinned.number}, so changes to the project's models, data and plan are "
@@ -306,7 +269,7 @@ def read_history(cache: ProjectCache, *, is_local: bool) -> History:
         return History(is_local=is_local)
 
     try:
-        return History.model_validate(read_fields(path, HISTORY_VERSION))
+        return History.model_validate(read_fields(path, HISTORY_VERSION, kind="history"))
     except (OSError, ValueError):
         rule = "cannot be read; it lists the releases, and whether a rollback has pinned one"
         raise InvalidInput(Problem(str(path), rule, remedy="restore it, or delete it to forget them")) from None

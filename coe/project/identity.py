@@ -320,7 +320,7 @@ def _look_up(
     typed_address = "" if intent.address in (None, "auto") else intent.address
     place = identity.service.model_dump(include={"application", "cluster", "ray_service"})
     place["typed_address"] = typed_address
-    _enter_earlier_service(project, identity, intent)
+    _enter_unlisted_service(project, identity, intent)
 
     predecessor = None
     if (entry := _find_on_head(identity, known, intent)) is not None:
@@ -381,7 +381,7 @@ def _is_additional(identity: Identity, known: list[Service]) -> bool:
     if any(not entry.is_additional for entry in known):
         return True
 
-    # Of the applications that an earlier release has deployed, one with a default name owns the shared record.
+    # Of the applications that the head's index does not list, one with a default name owns the shared record.
     namesakes = [name for name, app in identity.relatives.items() if app.plan and app.plan["name"] == service.project]
     unknown = set(namesakes) - {entry.application for entry in known}
     if identity.served is None:
@@ -397,7 +397,7 @@ def _local_entry(project: ProjectFolder, service: Service, identity: Identity) -
             own["typed_address"] = service.typed_address
         return service.model_copy(update=own)
 
-    # Files from before the index belong to the first service, unless they describe this one's plan.
+    # Files that no entry claims belong to the first service, unless they describe this one's plan.
     last = last_served(project.cache.for_service(None))
     running_plan = None if identity.served is None else identity.served.plan
     is_described = last is None or (running_plan is not None and last == last.model_validate(running_plan))
@@ -405,8 +405,8 @@ def _local_entry(project: ProjectFolder, service: Service, identity: Identity) -
     return service.model_copy(update={"subfolder": subfolder})
 
 
-def _enter_earlier_service(project: ProjectFolder, identity: Identity, intent: Intent) -> None:
-    """Enter the service that an earlier release's `coe up` has started elsewhere, so that it keeps its files."""
+def _enter_unlisted_service(project: ProjectFolder, identity: Identity, intent: Intent) -> None:
+    """If `.coe` has no index, enter the service that `coe up` has started elsewhere, so that it keeps its files."""
     state = running(project)
     if state is None or state.where != "cluster" or read_index(project.cache.folder).services:
         return

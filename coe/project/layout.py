@@ -179,13 +179,7 @@ ENTRIES = (
         "Replicas cannot restart, and a failed update is not undone",
         version=None,
     ),
-    StoreEntry(
-        ("logs/", "ray-logs/", "options-of-0.7-named"),
-        "record",
-        "Logs, and a marker of a shown notice",
-        "The notice is repeated",
-        version=None,
-    ),
+    StoreEntry(("logs/", "ray-logs/"), "record", "Logs", "Past failures cannot be looked up", version=None),
     StoreEntry(("gateway/",), "record", "A gateway's costs and proofs", "Its tasks must be certified again"),
     StoreEntry(
         ("jobs/", "column-order.json"),

@@ -93,7 +93,7 @@ class Recognizer:
             if entry.deployed_from and (entry.project, entry.application) == (plan["name"], application):
                 return True
 
-        # Releases up to 0.10.0 have no index.
+        # The index may be missing, and it lists no service of a temporary cluster.
         if self._state is not None and (self._state.application, self._project.name) == (application, plan["name"]):
             return True
         with suppress(ValueError):  # a plan of a newer release

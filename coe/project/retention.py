@@ -2,14 +2,13 @@
 
 A query is deleted when it is older than `history_days`, or when the key that asked for it is removed. A file that
 cannot lose single rows goes with its oldest query. The data that `coe.yaml` names always stays, as does every file
-that `coe` did not write.
+that `coe` did not write. An export that is marked as kept stays until the next one.
 """
 
 from __future__ import annotations
 
 import logging
 import math
-import shutil
 from collections.abc import Callable
 from contextlib import suppress
 from dataclasses import dataclass
@@ -21,7 +20,7 @@ import numpy as np
 from coe.errors import CoeError
 from coe.ledger.input_sample import delete_expired, sampled_times_s
 from coe.project.cache import ProjectCache
-from coe.project.exports import Export, list_exports, query_times_s, unfinished_files
+from coe.project.exports import Export, delete_age, list_exports, query_times_s, read_age, unfinished_files
 from coe.project.layout import EMBEDDED_DATA, EMBEDDINGS, EXPORTS, HISTORY_FILE, HISTORY_FOLDER, LAST_EXPORT
 from coe.project.retention_policy import (
     OPTED_OUT_S,
@@ -31,15 +30,11 @@ from coe.project.retention_policy import (
     policies_in_git,
     policy_of,
     policy_of_latest_round,
-    written_ages_s,
 )
-from coe.project.rounds import Rounds, merge_rounds
 from coe.storage.versioned import read_fields
 from coe.types.billing import DAY_S
 
 log = logging.getLogger("coe")
-
-_BACKUP_OF_0_9 = f"{EXPORTS}/saved-results"
 
 
 @dataclass(frozen=True)
@@ -61,7 +56,7 @@ class PrivateRows:
         steps: list[Callable[[], None]] = [
             partial(self._expire_last_export, now_s),
             *(partial(self._expire_export, export, now_s) for export in list_exports(self.cache)),
-            partial(self._expire_history, now_s),  # after the exports, because it shows that they have a retention
+            partial(self._expire_history, now_s),
         ]
         if not self.is_read_only:
             steps += [partial(expire_samples, cache.path("ledger"), now_s) for cache in self.cache.for_each_service()]
@@ -140,7 +135,6 @@ class PrivateRows:
 
         from coe.project.answered_rows import delete_answered_rows  # imports SciPy
 
-        merge_rounds(self.cache, Rounds())  # up to 0.9.0, the error budget was stored with the rows
         if limit_s == OPTED_OUT_S:
             path.unlink()
             with suppress(OSError):
@@ -156,20 +150,32 @@ class PrivateRows:
 
         at_s = sampled_times_s(path)
         limit_s = self._exceeded_limit_s(path, "input_rows", now_s - min(at_s, default=path.stat().st_mtime))
-        if limit_s is not None:
-            path.unlink()
-            announce_deletion(path, len(at_s), _rule("input_rows", limit_s))
+        if limit_s is None:
+            return
+
+        rule = _rule("input_rows", limit_s)
+        age = read_age(path.parent)
+        if age is None or age.is_kept:
+            _warn_of_kept(path, len(at_s), rule)
+            return
+
+        path.unlink()
+        delete_age(path.parent)
+        announce_deletion(path, len(at_s), rule)
 
     def _expire_export(self, export: Export, now_s: float) -> None:
         key: Key = "history_rows" if export.is_round else "input_rows"
         if self._is_named(export.folder, self._present):
             return
 
-        age_s = now_s - export.oldest_query_s(self.settings.limits.input_hours)
-        if written_ages_s(self.settings)[key] <= age_s < self._present.max_age_s[key] and export.count_queries():
-            remedy = "To let exports expire, write `history_days: 90` under `service.ledger`"
-            _warn_once(f"{export.folder} still has live queries. {remedy}")
-        elif (limit_s := self._exceeded_limit_s(export.folder, key, age_s)) is not None:
+        age = export.age
+        limit_s = self._exceeded_limit_s(export.folder, key, now_s - age.oldest_s)
+        if limit_s is None:
+            return
+
+        if age.is_kept and not export.is_round:
+            _warn_of_kept(export.folder, export.count_queries(), _rule(key, limit_s))
+        else:
             self._delete_export(export, _rule(key, limit_s))
 
     def _delete_export(self, export: Export, rule: str) -> None:
@@ -180,7 +186,7 @@ class PrivateRows:
         announce_deletion(export.folder, queries, rule)
 
     def _expire_embeddings(self) -> None:
-        """Delete the embeddings if they are those of a deleted export. Up to 0.9.0, their data was not recorded."""
+        """Delete the embeddings if they are those of a deleted export, or may be so because their record is lost."""
         exports = self.cache.path(EXPORTS)
         if not self.cache.path(EMBEDDINGS).exists():
             return
@@ -197,7 +203,6 @@ class PrivateRows:
 
     def _delete_leftovers(self) -> None:
         """Delete what killed commands were writing."""
-        shutil.rmtree(self.cache.path(_BACKUP_OF_0_9), ignore_errors=True)
         for folder in (EXPORTS, HISTORY_FOLDER):
             for path in unfinished_files(self.cache.path(folder)):
                 path.unlink()
@@ -215,6 +220,14 @@ def announce_deletion(place: Path, queries: int, rule: str) -> None:
     if queries:
         count = "1 live query" if queries == 1 else f"{queries:,} live queries"
         log.warning("deleted %s from %s, because %s", count, place, rule)
+
+
+def _warn_of_kept(place: Path, queries: int, rule: str) -> None:
+    if queries:
+        _warn_once(
+            f"keeping the live queries in {place} although {rule}, because they were exported before that rule "
+            "applied. Delete them when you no longer need them"
+        )
 
 
 def _rule(key: Key, limit_s: float) -> str:

@@ -18,9 +18,8 @@ from pydantic import ValidationError
 from coe.errors import CoeError
 from coe.project.cache import ProjectCache
 from coe.project.exports import exported_s, latest_adopted_round
-from coe.project.file import FILE, Data, read_project
+from coe.project.file import FILE, Data, read_kept_settings, read_project
 from coe.project.git_versions import read_versions
-from coe.project.layout import HISTORY_FILE
 from coe.storage import files
 from coe.types import LedgerLimits
 from coe.types.billing import DAY_S
@@ -31,7 +30,7 @@ Key = Literal["history_rows", "input_rows"]
 
 OPTED_OUT_S = -math.inf
 
-_RETENTION_KEYS = "history_rows|history_days|input_rows|input_hours|^defaults:"
+_RETENTION_KEYS = "history_rows|history_days|input_rows|input_hours"
 
 
 class RowSettings(NamedTuple):
@@ -47,7 +46,7 @@ class RetentionPolicy:
 
     Attributes:
         source: What asks for them, as the subject of a sentence.
-        max_age_s: The age at which each key's queries expire.
+        max_age_s: The age at which each key's queries expire, or `OPTED_OUT_S` if the key is absent.
         data_files: The files and folders that stay at any age.
     """
 
@@ -75,21 +74,11 @@ def read_row_settings(folder: Path) -> RowSettings | None:
 
 def policy_of(settings: RowSettings, cache: ProjectCache, source: str = FILE) -> RetentionPolicy:
     """Return the policy of one version of `coe.yaml`."""
-    limits = settings.limits
-    max_age_s = written_ages_s(settings)
-
-    has_history = bool(limits.history_rows) or cache.path(HISTORY_FILE).exists()
-    if not has_history and "history_days" not in limits.model_fields_set:  # the project has chosen no retention
-        max_age_s["input_rows"] = math.inf
+    ages_s = _age_limits_s(settings)
+    max_age_s = {key: age_s if getattr(settings.limits, key) else OPTED_OUT_S for key, age_s in ages_s.items()}
 
     names = () if settings.data is None else (settings.data.file, *settings.data.trained_on)
     return RetentionPolicy(source, max_age_s, tuple(cache.folder.parent / name for name in names))
-
-
-def written_ages_s(settings: RowSettings) -> dict[Key, float]:
-    """Return the age limits, with `OPTED_OUT_S` for a key that is absent."""
-    ages_s = _age_limits_s(settings)
-    return {key: age_s if getattr(settings.limits, key) else OPTED_OUT_S for key, age_s in ages_s.items()}
 
 
 def policies_in_git(present: RetentionPolicy, cache: ProjectCache) -> Iterator[RetentionPolicy]:
@@ -131,6 +120,12 @@ def _parse_policy(content: bytes, cache: ProjectCache, source: str) -> Retention
         return None
 
     with tempfile.TemporaryDirectory() as folder:
-        Path(folder, FILE).write_bytes(content)
-        settings = read_row_settings(Path(folder))
+        path = Path(folder, FILE)
+        path.write_bytes(content)
+        try:
+            file = read_kept_settings(path)  # a commit cannot be edited, so its retired keys are no mistake
+            settings: RowSettings | None = RowSettings(file.data, file.service.ledger)
+        except CoeError:
+            settings = read_row_settings(path.parent)
+
     return None if settings is None else policy_of(settings, cache, source)

@@ -5,16 +5,12 @@ It has no rows, so it outlasts them, and all clones of a project can share it.
 
 from __future__ import annotations
 
-import zipfile
 from collections.abc import Iterable
-from pathlib import Path
 from typing import Literal
-
-import numpy as np
 
 from coe.errors import InvalidInput, NewerVersion, Problem
 from coe.project.cache import ProjectCache
-from coe.project.layout import HISTORY_FILE, ROUNDS
+from coe.project.layout import ROUNDS
 from coe.storage import files
 from coe.types import Count, FrozenModel
 
@@ -78,21 +74,19 @@ class Rounds(FrozenModel):
         return tuple(test.name for test in self.tests if test.since_s <= until_s and since_s <= test.until_s)
 
 
-def read_rounds(cache: ProjectCache) -> Rounds:
-    """Return a project's record, or raise `InvalidInput` if it cannot be read."""
-    return _read_record(cache.path(ROUNDS)).merged(_read_from_history(cache.path(HISTORY_FILE)))
-
-
 def merge_rounds(cache: ProjectCache, other: Rounds) -> Rounds:
     """Add another record to a project's, and return the result. The caller holds the project's lock."""
-    merged = read_rounds(cache).merged(other)
-    if merged != _read_record(cache.path(ROUNDS)):
+    stored = read_rounds(cache)
+    merged = stored.merged(other)
+    if merged != stored:
         cache.make_folder()
         files.write(cache.path(ROUNDS), merged)
     return merged
 
 
-def _read_record(path: Path) -> Rounds:
+def read_rounds(cache: ProjectCache) -> Rounds:
+    """Return a project's record, or raise `InvalidInput` if it cannot be read."""
+    path = cache.path(ROUNDS)
     if not path.exists():
         return Rounds()
 
@@ -104,17 +98,3 @@ def _read_record(path: Path) -> Rounds:
         rule = f"cannot be read ({error.problems[0].rule}); it records the live queries that tests have used"
         remedy = "restore it, or remove it to use the service's copy"
         raise InvalidInput(Problem(str(path), rule, remedy=remedy)) from None
-
-
-def _read_from_history(path: Path) -> Rounds:
-    """Return the state that release 0.9.0 stored with the history's rows. Their reader reports a damaged file."""
-    try:
-        with path.open("rb") as file, np.load(file) as stored:
-            tested_until_s = float(stored["tested_until_s"])
-            released_until_s = float(stored["released_until_s"])
-            failed_rounds = int(stored["failed_rounds"])
-    except (OSError, ValueError, KeyError, EOFError, RuntimeError, zipfile.BadZipFile):
-        return Rounds()
-
-    names = (f"round {number + 1} after {released_until_s}" for number in range(failed_rounds))
-    return Rounds(released_until_s=released_until_s).with_tests(names, released_until_s, tested_until_s, is_round=True)

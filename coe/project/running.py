@@ -14,6 +14,7 @@ from coe.project.file import FILE
 from coe.project.folder import ProjectFolder
 from coe.project.layout import STATE
 from coe.storage import files
+from coe.storage.migrations.services import FORMER_APPLICATION_NAME
 from coe.types import FrozenModel
 
 Where = Literal["cluster", "local", "simulated", "gateway"]
@@ -32,8 +33,8 @@ class RunningService(FrozenModel):
     """`local`: every model on this machine. `simulated`: on the plan's machines, which this one simulates."""
     owns_cluster: bool
     """True where `down` stops the cluster, too."""
-    application: str = "coe"
-    """Its name in Ray Serve; that of release 0.2.0 was always the same."""
+    application: str = FORMER_APPLICATION_NAME
+    """Its name in Ray Serve."""
     loading_s: dict[str, float] = Field(default_factory=dict)
     """Model -> seconds that it took to start the last time."""
     head: str = ""

@@ -21,6 +21,8 @@ from pydantic import Field
 from coe.errors import InvalidInput, Problem, check_version, command_application
 from coe.project.layout import SERVICE_INDEX, SERVICES
 from coe.storage.atomic import write_text
+from coe.storage.migrations import migrate
+from coe.storage.migrations.services import FORMER_APPLICATION_NAME
 from coe.storage.versioned import VERSION
 from coe.types import FrozenModel
 
@@ -28,7 +30,7 @@ T = TypeVar("T")
 
 Subfolder = Annotated[str, Field(pattern=rf"^({SERVICES}/[\w-]+)?$")]
 
-LOCAL_FIELDS = frozenset({"typed_address", "deployed_from", "up_s", "up_ray_address"})
+LOCAL_FIELDS = frozenset({"typed_address", "deployed_from"})
 """The fields of an entry that describe one folder's commands, so that only its `.coe` keeps them."""
 
 
@@ -45,11 +47,10 @@ class Service(FrozenModel):
         created_s: The time at which it got its ID.
         deployed_s: The start of its last deployment.
         subfolder: The folder of its files, relative to this index.
-        ledger_subfolder: The one that its routers write to. Up to release 0.10.0, all services shared one ledger.
+        ledger_subfolder: The one that its routers write to. A service that was found running keeps the first
+            ledger until its next deployment.
         typed_address: In `.coe`, the cluster's address as it was last given.
         deployed_from: In `.coe`, the project's folder at its own last deployment.
-        up_s: In `.coe`, the time at which `coe up` last deployed it.
-        up_ray_address: In `.coe`, the value of `RAY_ADDRESS` at that time, which `--address` may have overridden.
     """
 
     id: str = ""
@@ -64,8 +65,6 @@ class Service(FrozenModel):
     ledger_subfolder: Subfolder = ""
     typed_address: str = ""
     deployed_from: str = ""
-    up_s: float = 0.0
-    up_ray_address: str = ""
 
     @property
     def has_default_name(self) -> bool:
@@ -141,7 +140,7 @@ class ServiceIndex(FrozenModel):
         return replaced[0] if len(replaced) == 1 else None
 
     def free_subfolder(self, service: Service, *, may_be_first: bool) -> str:
-        """Return the subfolder for a new entry. The first one also owns what releases up to 0.10.0 have stored."""
+        """Return the subfolder for a new entry. The first one also owns the files that no entry claims."""
         base = _subfolder_of(service.application)
         candidates = [""] if may_be_first else []
         candidates += [base, *(f"{base}-{number}" for number in range(2, len(self.services) + 2))]
@@ -174,8 +173,8 @@ class ServiceIndex(FrozenModel):
 
 
 def is_default_name(application: str, project: str) -> bool:
-    """Return whether an application has the default name of `coe up`, of `serve run`, or of release 0.2.0."""
-    return application in (project, "default", "coe")
+    """Return whether an application has a name that a command without `--name` may have given it."""
+    return application in (project, "default", FORMER_APPLICATION_NAME)
 
 
 def narrow(candidates: Sequence[T], *preferences: Callable[[T], bool]) -> list[T]:
@@ -209,7 +208,7 @@ def parse_index(content: bytes, place: str) -> ServiceIndex:
     try:
         fields = json.loads(content)
         check_version(place, fields.get("version"), VERSION)
-        return ServiceIndex.model_validate(fields)
+        return ServiceIndex.model_validate(migrate(fields, place, kind="service_index"))
     except (ValueError, AttributeError):
         remedy = f"restore it, or delete it and the folder {SERVICES} beside it to forget all but the first service"
         raise InvalidInput(Problem(place, "cannot be read; it lists the project's services", remedy=remedy)) from None

@@ -24,7 +24,7 @@ if TYPE_CHECKING:
 log = logging.getLogger("coe")
 
 LOCK_TIMEOUT_S = 30.0
-"""The time to wait for the service's lock. A round, or an update by an older release, does not give way."""
+"""The time to wait for the service's lock. A round does not give way."""
 
 
 def down(project: ProjectFolder, address: str | None = None, notify: Notify = lambda _: None) -> bool:

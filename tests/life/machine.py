@@ -32,8 +32,8 @@ ROUND = "sample --recertify"
 WRITES = {ROUND: 70, "sample": 12, "up": 40, "up --rollback": 30, "check": 12}
 """About as many renames and deletions as each command makes."""
 EDITS = {
-    "opt out": partial(edit_settings, section="service", ledger={"history_days": 90}),
-    "no history": partial(edit_settings, section="service", ledger={"input_rows": SAMPLE_ROWS, "history_days": 90}),
+    "opt out": partial(edit_settings, section="service", ledger={}),
+    "no history": partial(edit_settings, section="service", ledger={"input_rows": SAMPLE_ROWS}),
     "history": partial(edit_settings, section="service", ledger=HISTORY),
     "load": partial(edit_settings, section="promise", load="8/s"),
     "price": partial(edit_settings, section="machines", **{"aws/c7i.large": 0.07}),

@@ -189,9 +189,9 @@ class Team(RuleBasedStateMachine):
         with (folder / "life_models.py").open("a") as file:
             file.write(f'\n{name.upper()} = "version.txt"\n')
 
-        settings = read_settings(folder) | {"name": name if has_name else None, "lazy_advice": True}
+        settings = read_settings(folder) | {"name": name if has_name else None}
         store = str(self.world.disk / f"store-{name}")
-        settings["service"] = {"shared_pin": True, "strict_target": True, "ledger": {"parquet": store}}
+        settings["service"] = {"ledger": {"parquet": store}}
         (folder / "coe.yaml").write_text(yaml.safe_dump({key: v for key, v in settings.items() if v is not None}))
         return folder
 

@@ -28,7 +28,6 @@ def spent_tests(folder):
 
 def test_a_round_can_be_repeated_once_the_disk_has_room(world):
     folder = world.start(has_student=True)
-    edit_settings(folder, "service", strict_rounds=True)
 
     with full_disk(folder / "coe-students"):
         result = world.run(folder, ROUND)
@@ -52,7 +51,6 @@ def test_a_round_can_be_repeated_once_the_disk_has_room(world):
 )
 def test_a_lack_of_resources_spends_nothing(world, monkeypatch, error):
     folder = world.start(has_student=True)
-    edit_settings(folder, "service", strict_rounds=True)
     monkeypatch.setattr(Ngrams, "train", mock.Mock(side_effect=error))
 
     result = world.run(folder, ROUND)
@@ -75,33 +73,16 @@ def start_with_a_search(world, **more_models):
     return folder
 
 
-def test_by_default_a_round_without_any_student_exits_with_0_and_spends_nothing(world, caplog):
-    folder = start_with_a_search(world)
+@pytest.mark.parametrize("more_models", [{}, {"small": "life_models:small"}], ids=["only a student", "other models"])
+def test_a_search_without_its_student_spends_nothing(world, more_models):
+    folder = start_with_a_search(world, **more_models)
 
     with full_disk(folder / "coe-students"):
         result = world.run(folder, ROUND)
-    assert (result.exit_code, spent_tests(folder)) == (0, 0)
-    assert "Keeping the running cascade" in result.text
-    assert "No space left" in caplog.text
+    assert (result.exit_code, spent_tests(folder)) == (1, 0)
+    assert "No space left" in result.error
 
     assert "The round used" in world.run(folder, ROUND).text
-
-
-def test_by_default_a_round_warns_and_tests_the_other_models(world, monkeypatch, caplog):
-    folder = start_with_a_search(world, small="life_models:small")
-    monkeypatch.setattr(Ngrams, "train", mock.Mock(side_effect=MemoryError()))
-
-    result = world.run(folder, ROUND)
-
-    assert (result.exit_code, spent_tests(folder)) == (0, 1)
-    assert "strict_rounds: true" in caplog.text
-
-
-def test_by_default_a_written_cascade_without_its_student_is_invalid_and_spends_nothing(world, monkeypatch):
-    folder = world.start(has_student=True)
-    monkeypatch.setattr(Ngrams, "train", mock.Mock(side_effect=MemoryError()))
-
-    assert (world.run(folder, ROUND).exit_code, spent_tests(folder)) == (2, 0)
 
 
 def test_a_round_writes_through_a_link_to_the_settings(world):
@@ -118,7 +99,6 @@ def test_a_round_writes_through_a_link_to_the_settings(world):
 @pytest.mark.parametrize("error", [coe.Unavailable("no network"), MemoryError()], ids=["no network", "no memory"])
 def test_a_student_that_could_never_be_trained_does_not_end_a_round(world, monkeypatch, error):
     folder = world.start(has_student=True)
-    edit_settings(folder, "service", strict_rounds=True)
     settings = folder / "coe.yaml"
     settings.write_text(settings.read_text().replace("- ngrams\n", f"- ngrams\n- {SentenceEncoder.name}\n"))
     monkeypatch.setattr(SentenceEncoder, "train", train := mock.Mock(side_effect=error))

@@ -104,9 +104,6 @@ def held_lock(folder, on_wait=lambda: pytest.fail("it waits for the lock")):
 def checked(world):
     """A served project with a student and a history, and each reader's result."""
     folder = world.start(has_student=True, is_retrained=True)
-    with (folder / "coe.yaml").open("a") as file:
-        file.write("lazy_advice: true\n")
-
     run(folder, "report", "--all")
     run(folder, "check")
     coe.open(folder).front()  # the check of a written cascade does not search

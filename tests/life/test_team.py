@@ -1,14 +1,9 @@
 """Histories of several services. `Team` checks its law around every command."""
 
-from unittest import mock
-
 import pytest
 
-import coe
-from coe.project import on_cluster
 from tests.life.machine import explore
-from tests.life.team import FROM_CLUSTER, Team
-from tests.life.world import edit_settings
+from tests.life.team import Team
 
 pytestmark = pytest.mark.slow
 
@@ -44,25 +39,6 @@ def test_a_rollback_on_one_cluster_does_not_pin_the_other_through_the_store(team
     team.roll_back("production", 1)
 
     team.up("abroad", 0, resumes=False)
-
-
-def test_by_default_a_report_returns_to_the_head_of_up_once_it_answers(team):
-    team.start(has_name=True, only=("production",))
-    production, abroad = team.services["production"], team.services["abroad"]
-    folder = team.folder(production, 0)
-    edit_settings(folder, "service", strict_target=False, ledger={})
-    team.up("production", 0, resumes=False)
-    for _ in range(2):
-        team.send_traffic(production)
-
-    applications = team.cluster.clusters.pop(production.address)
-    team.cluster.serve_run(coe.open(folder), abroad.address)
-    team.cluster.clusters[production.address] = applications
-    team.send_traffic(abroad)
-
-    with mock.patch.object(on_cluster, "_from_cluster", FROM_CLUSTER):
-        for _ in range(2):
-            assert team.world.run(folder, "report --json").json()["served"]["answered"] == production.queries
 
 
 def test_coe_up_keeps_the_route_of_serve_run(team):

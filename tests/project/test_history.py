@@ -86,15 +86,6 @@ def test_diverged_copies_merge_in_any_order_to_all_releases_and_the_latest_pin(s
         assert (merged.pinned_s, merged.pinned, listed(merged)) == (pinned_s, results[0].pinned, listed(results[0]))
 
 
-def test_a_pin_that_0_10_0_has_ended_stays_ended():
-    history = deployed(EMPTY, "good", "bad")
-    pinned = history.rolled_back_to(history.releases[0])
-    old_pinned, old_resumed = (h.model_copy(update={"pin_changed_s": None}) for h in (pinned, pinned.without_pin()))
-
-    assert EMPTY.merged(old_pinned).pinned.content == "good"
-    assert old_pinned.merged(old_resumed).pinned is None
-
-
 def test_a_fresh_clones_first_release_on_a_new_cluster_follows_the_earlier_ones():
     old = deployed(EMPTY, "a", "b")
     new = deployed(EMPTY, "c", at_s=4e9)
@@ -195,16 +186,9 @@ def test_a_history_keeps_the_five_releases_that_the_guide_promises():
 
 
 def test_a_pin_without_any_release_has_no_effect():
-    history = EMPTY.changed(pinned_s=1.0)
+    history = EMPTY.changed(pinned_s=1.0, pinned_release_s=1.0)
 
-    assert (history.is_pinned_here, history.pin_notice) == (False, "")
-
-
-def test_a_pin_of_0_9_0_stays_on_its_release_when_another_follows():
-    old = deployed(EMPTY, "a", "b").model_copy(update={"pinned_s": 5.0, "pin_changed_s": None})
-
-    assert deployed(old, "c").pinned.content == "b"
-    assert old.merged(deployed(EMPTY, "c", at_s=4e9)).pinned.content == "b"
+    assert (history.pinned, history.pin_notice) == (None, "")
 
 
 def test_models_that_a_kept_release_also_has_bring_back_nothing_after_a_reload():

@@ -85,9 +85,9 @@ def world(tmp_path, monkeypatch):
     warnings = []
     store = tmp_path / "store"
 
-    def clone(*, has_store=False, **service):
+    def clone(*, has_store=False):
         ledger = {"ledger": {"parquet": str(store)}} if has_store else {}
-        return Clone(tmp_path / f"clone-{len(list(tmp_path.glob('clone-*')))}", warnings, **service, **ledger)
+        return Clone(tmp_path / f"clone-{len(list(tmp_path.glob('clone-*')))}", warnings, **ledger)
 
     return SimpleNamespace(clone=clone, warnings=warnings, head=tmp_path / "head/shop/record", store=store / "record")
 
@@ -125,25 +125,22 @@ def test_the_head_is_trusted_even_if_it_shares_no_release_with_the_clone(world):
     assert laptop.pull() == ["a", "b"]
 
 
-def test_a_pin_binds_its_own_clone_and_those_that_share_pins(world):
-    laptop, other, sharing = world.clone(), world.clone(), world.clone(shared_pin=True)
+def test_a_pin_binds_every_clone(world):
+    laptop, other, fresh = world.clone(), world.clone(), world.clone()
     laptop.deploy("a")
     laptop.deploy("b")
     other.pull()
-    assert other.history.obeys_pin
 
     laptop.roll_back()
 
-    assert [clone.pull() for clone in (laptop, other, sharing)] == [["a"]] * 3
-    assert [clone.history.is_pinned_here for clone in (laptop, other, sharing)] == [True, False, True]
-    assert "shared_pin: true" in pin_notice(other.project.cache)
-    assert "is pinned to release 1" in pin_notice(laptop.project.cache)
-    assert not json.loads((world.head / "record.json").read_text())["history"]["obeys_pin"]
+    for clone in (laptop, other, fresh):
+        assert clone.pull() == ["a"]
+        assert "is pinned to release 1" in pin_notice(clone.project.cache)
     assert not world.warnings
 
 
 def test_deleting_the_releases_ends_only_a_pin_that_the_clone_has_held(world):
-    laptop = world.clone(shared_pin=True)
+    laptop = world.clone()
     for content in "abc":
         laptop.deploy(content)
     laptop.roll_back()

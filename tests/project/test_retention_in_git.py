@@ -133,6 +133,19 @@ def test_a_later_round_replaces_the_rows_of_a_stale_branch_but_not_those_of_main
     assert [rows.exists() for rows in rounds] == [True, False, True]
 
 
+def test_the_default_branch_keeps_its_data_despite_a_retired_value(project):
+    rows = write_file(create_export(project.cache, days_ago(200), days_ago(200)) / "rows.jsonl")
+    write_settings(project.folder, data=str(rows.relative_to(project.folder)), service={}, lazy_advice=False)
+    commit(project.folder)
+    git(project.folder, "checkout -b upgrade")
+    write_settings(project.folder, ledger={})
+    commit(project.folder)
+
+    coe.open(project.folder)
+
+    assert rows.exists()
+
+
 def test_without_git_the_latest_round_stays_until_the_next_export(project, monkeypatch):
     history = write_history(project)
     rounds = [write_round(project, 300), write_round(project, 200), write_round(project, 100, is_adopted=False)]

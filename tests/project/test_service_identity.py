@@ -3,13 +3,10 @@
 import re
 import shutil
 import threading
-import time
-from types import SimpleNamespace
 
 import pytest
 
 import coe
-from coe.deploy import head_folder
 from coe.deploy.cancellation import raise_if_cancelled
 from coe.project import rollout
 from coe.project.classifiers.serve.deployment import resolve_for_deployment
@@ -45,10 +42,10 @@ def proposed(result):
 
 
 def look_alike(shop, clone, **service):
-    """Return a fresh clone in which all models have changed, and which sets `strict_target`."""
+    """Return a fresh clone in which all models have changed."""
     other = clone(shop)
     change_models(other)
-    edit(other, service={"strict_target": True, **service})
+    edit(other, service=service)
     return other
 
 
@@ -81,22 +78,7 @@ def blue_and_green(shop, cluster):
     return dict(cluster.running)
 
 
-@pytest.mark.parametrize("command", ["serve run", "rollback"])
-def test_by_default_an_ambiguous_change_warns_and_takes_the_first_as_0_10_0_did(shop, cluster, caplog, command):
-    before = blue_and_green(shop, cluster)
-
-    if command == "rollback":
-        coe.open(shop).up(address=ADDRESS, rollback=True)
-    else:
-        cluster.serve_run(with_notes(shop, "new"))
-
-    assert [cluster.running[name] == before[name] for name in cluster.running] == [False, True]
-    assert "--name green" in caplog.text
-    assert "strict_target: true" in caplog.text
-
-
 def test_if_nothing_decides_nothing_changes_and_each_proposed_command_works(shop, cluster):
-    edit(shop, service={"strict_target": True})
     before = blue_and_green(shop, cluster)
 
     refused = attempt(shop, "up", "--rollback", "--address", ADDRESS)
@@ -149,7 +131,7 @@ def test_up_and_down_mean_the_application_at_the_projects_route(checked, cluster
     assert cluster.running == {"staging": staging}
 
 
-def test_with_two_clusters_a_plain_command_follows_the_last_up_and_warns(shop, cluster, caplog):
+def test_with_two_clusters_a_plain_command_takes_the_latest_deployment_and_warns(shop, cluster, caplog):
     cluster.clusters[SECOND] = {}
     for notes in ("good", "bad"):
         run(with_notes(shop, notes).folder, "up", "--address", SECOND)
@@ -161,36 +143,15 @@ def test_with_two_clusters_a_plain_command_follows_the_last_up_and_warns(shop, c
     assert f"coe down --address {ADDRESS}" in caplog.text
 
 
-@pytest.mark.parametrize("is_strict", [False, True])
-def test_on_a_node_of_the_other_cluster_down_follows_the_last_up_unless_it_is_strict(
-    shop, cluster, monkeypatch, is_strict
-):
-    edit(shop, service={"strict_target": is_strict})
+def test_on_a_node_of_the_other_cluster_down_stops_nothing(shop, cluster, monkeypatch):
     cluster.clusters[SECOND] = {}
     run(shop, "up", "--address", SECOND)
     monkeypatch.setattr(rollout.local_cluster, "default_address", lambda: ADDRESS)
 
     result = attempt(shop, "down")
 
-    assert result.exit_code == (2 if is_strict else 0)
-    assert [list(running) for running in cluster.clusters.values()] == [["shop"], ["shop"] if is_strict else []]
-
-
-@pytest.mark.parametrize("own_cluster", [None, SECOND])
-def test_by_default_commands_follow_up_after_a_serve_run_on_another_cluster(shop, cluster, monkeypatch, own_cluster):
-    release_notes(shop, "bad")
-    cluster.clusters[SECOND] = {}
-    cluster.serve_run(coe.open(shop), SECOND)
-    second = dict(cluster.clusters[SECOND])
-    monkeypatch.setattr(rollout.local_cluster, "default_address", lambda: own_cluster)
-
-    assert coe.open(shop).cache.service.cluster == ADDRESS  # which reports read
-
-    run(shop, "up", "--rollback")
-    assert served_notes(cluster) is None
-
-    run(shop, "down")
-    assert cluster.clusters == {ADDRESS: {}, SECOND: second}
+    assert result.exit_code == 2
+    assert [list(running) for running in cluster.clusters.values()] == [["shop"], ["shop"]]
 
 
 def serve_while_unreachable(shop, cluster):
@@ -201,30 +162,7 @@ def serve_while_unreachable(shop, cluster):
     cluster.clusters[ADDRESS] = first
 
 
-@pytest.mark.parametrize("before", [None, f"up --address {ADDRESS}", "up --rollback"])
-def test_by_default_commands_return_to_the_head_of_up_once_it_answers(shop, cluster, before):
-    release_notes(shop, "bad")
-    serve_while_unreachable(shop, cluster)
-    second = dict(cluster.clusters[SECOND])
-
-    if before is not None:
-        run(shop, *before.split())
-    run(shop, "down")
-
-    assert cluster.clusters == {ADDRESS: {}, SECOND: second}
-
-
-def test_by_default_a_second_down_stops_no_service_of_an_earlier_up(shop, cluster, monkeypatch):
-    cluster.clusters[SECOND] = {}
-    run(shop, "up", "--address", SECOND)
-    monkeypatch.setattr(rollout.local_cluster, "default_address", lambda: ADDRESS)
-
-    assert [coe.open(shop).down() for _ in range(2)] == [True, False]
-    assert list(cluster.running) == ["shop"]
-
-
-def test_with_strict_target_the_replaced_service_needs_its_name_and_address(shop, cluster):
-    edit(shop, service={"strict_target": True})
+def test_a_replaced_service_needs_its_name_and_address(shop, cluster):
     serve_while_unreachable(shop, cluster)
 
     run(shop, "down")
@@ -254,19 +192,15 @@ def test_ray_address_keeps_down_from_stopping_the_service_of_another_cluster(sho
     assert all(cluster.clusters.values())
 
 
-@pytest.mark.parametrize("has_variable_changed", [False, True])
-def test_down_follows_ray_address_unless_the_last_up_has_overridden_it(
-    shop, cluster, monkeypatch, has_variable_changed
-):
+def test_down_follows_ray_address_although_the_last_up_has_overridden_it(shop, cluster, monkeypatch):
     cluster.clusters[SECOND] = {}
-    monkeypatch.setenv("RAY_ADDRESS", SECOND if has_variable_changed else ADDRESS)
-    run(shop, "up", "--address", SECOND)
     monkeypatch.setenv("RAY_ADDRESS", ADDRESS)
+    run(shop, "up", "--address", SECOND)
 
     assert [coe.open(shop).down() for _ in range(2)] == [True, False]
 
     remaining = [address for address, running in cluster.clusters.items() if running]
-    assert remaining == [SECOND if has_variable_changed else ADDRESS]
+    assert remaining == [SECOND]
 
 
 def test_a_local_trial_leaves_the_clusters_service_running(shop, cluster, monkeypatch, caplog):
@@ -297,19 +231,6 @@ def test_another_project_in_a_folder_of_the_same_name_replaces_nothing(shop, clu
     assert (cluster.args, numbers(other)) == (before, [1])
 
 
-def test_by_default_a_look_alike_replaces_nothing_as_in_0_10_0_and_its_command_updates(shop, cluster, clone):
-    other = clone(shop)
-    change_models(other)
-    before = cluster.running["shop"]
-
-    assert attempt(other, "up", "--address", ADDRESS).exit_code == 1
-    assert re.search("second fleet.* --name shop", cluster.serve_run(coe.open(other)))
-    assert (list(cluster.running), cluster.running["shop"]) == (["shop", "default"], before)
-
-    cluster.serve_run(coe.open(other), name="shop")
-    assert cluster.running["shop"] != before
-
-
 def test_an_update_that_could_be_another_project_warns_once_and_its_command_undoes_it(shop, cluster, clone, caplog):
     before = cluster.plan
     cluster.serve_run(with_notes(clone(shop), "the same models"))
@@ -336,14 +257,8 @@ def test_a_namesake_with_other_models_and_another_route_or_input_replaces_nothin
     assert (list(cluster.running), cluster.running["shop"]) == (["shop", "default"], before)
 
 
-@pytest.mark.parametrize(
-    ("others", "is_strict", "is_update"),
-    [([], True, True), (["a"], True, True), (["a", "b"], True, False), (["a", "b"], False, True)],
-)
-def test_a_service_of_public_models_is_updated_unless_a_strict_project_has_other_classes(
-    shop, cluster, clone, others, is_strict, is_update
-):
-    edit(shop, service={"strict_target": is_strict})
+@pytest.mark.parametrize(("others", "is_update"), [([], True), (["a"], True), (["a", "b"], False)])
+def test_a_service_of_public_models_is_updated_unless_it_has_other_classes(shop, cluster, clone, others, is_update):
     pool = cluster.args["plan"]["pool"]
     pool["classes"] += others
     for member in pool["members"]:
@@ -370,22 +285,22 @@ def test_serve_run_starts_a_copied_folder_beside_the_original(shop, cluster):
     assert f"shop instead, use: serve run coe.serve:app --address {ADDRESS} --name shop --non-blocking" in said
 
 
-@pytest.mark.parametrize(
-    ("keys", "routes"),
-    [
-        ({}, {"shop": "/trial"}),
-        ({"service": {"strict_target": True}}, {"shop": "/", "trial": "/trial"}),
-        ({"name": "trial"}, {"shop": "/", "trial": "/trial"}),
-    ],
-)
-def test_up_in_a_copy_with_another_route_moves_the_original_only_by_default(shop, cluster, keys, routes):
+@pytest.mark.parametrize("keys", [{}, {"name": "trial"}])
+def test_up_in_a_copy_with_another_route_leaves_the_original_alone(shop, cluster, keys):
     trial = shutil.copytree(shop, shop.with_name("trial"))
-    edit(trial, **keys | {"service": {"route_prefix": "/trial", **keys.get("service", {})}})
+    edit(trial, **keys, service={"route_prefix": "/trial"})
 
-    said = up(trial).stderr
+    up(trial)
 
-    assert {name: entry["route_prefix"] for name, entry in cluster.running.items()} == routes
-    assert ("moving it from / to /trial" in said) == (not keys)
+    assert {name: entry["route_prefix"] for name, entry in cluster.running.items()} == {"shop": "/", "trial": "/trial"}
+
+
+def test_up_in_a_copy_moves_the_original_that_it_names(shop, cluster):
+    trial = shutil.copytree(shop, shop.with_name("trial"))
+    edit(trial, service={"route_prefix": "/trial"})
+
+    assert "moving it from / to /trial" in up(trial, "--name", "shop").stderr
+    assert {name: entry["route_prefix"] for name, entry in cluster.running.items()} == {"shop": "/trial"}
 
 
 def test_an_additional_service_has_its_own_part_of_the_store(shop, cluster, tmp_path):
@@ -459,7 +374,7 @@ def test_up_keeps_the_route_port_and_environment_until_coe_yaml_states_others(sh
 def test_nothing_is_recommended_from_a_checkout_that_differs_from_the_service(shop, clone, monkeypatch):
     monkeypatch.setenv("RAY_ADDRESS", ADDRESS)
     promise = {"differs": "at most 2% from large", "p99": "5 s", "load": "100/s"}
-    edit(shop, promise=promise, placement={"large": {"share": 1}}, lazy_advice=True)
+    edit(shop, promise=promise, placement={"large": {"share": 1}})
     release_notes(shop, "current")
     serve(coe.open(shop), 2.5 * PLANNED_S)
     coe.open(shop).check()
@@ -480,7 +395,6 @@ def test_nothing_is_recommended_from_a_checkout_that_differs_from_the_service(sh
 
 @pytest.mark.parametrize("command", ["rollback", "down"])
 def test_another_clone_ends_an_update_that_is_waiting(shop, cluster, clone, command):
-    edit(shop, service={"cancellable_updates": True})
     other = coe.open(clone(shop))
     actions = {
         "rollback": lambda: other.up(address=ADDRESS, rollback=True),
@@ -501,27 +415,3 @@ def test_another_clone_ends_an_update_that_is_waiting(shop, cluster, clone, comm
     second.join(60)
 
     assert not cluster.running if command == "down" else served_notes(cluster) is None
-
-
-def test_a_rollback_lets_an_update_finish_by_default(shop, cluster, clone, monkeypatch):
-    other = coe.open(clone(shop))
-    rollback = threading.Thread(target=lambda: other.up(address=ADDRESS, rollback=True))
-    has_asked = threading.Event()
-
-    def wait_for_lock(seconds):
-        has_asked.set()
-        time.sleep(seconds)
-
-    def wait_for_nodes():
-        cluster.wait = lambda: None
-        rollback.start()
-        assert has_asked.wait(60)
-        raise_if_cancelled()
-
-    monkeypatch.setattr(head_folder, "time", SimpleNamespace(sleep=wait_for_lock))
-    cluster.wait = wait_for_nodes
-    with_notes(shop, "slow").up(address=ADDRESS)
-    rollback.join(60)
-
-    assert has_asked.is_set()
-    assert served_notes(cluster) is None

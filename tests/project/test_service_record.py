@@ -12,7 +12,6 @@ import yaml
 import coe
 from coe.deploy import head_folder
 from coe.project.classifiers import service_record
-from coe.project.classifiers.serve import verification
 from coe.project.classifiers.stages.plans import Plans
 from coe.project.identity import Intent, resolve_service
 from tests.journeys.commands import attempt, run
@@ -56,25 +55,7 @@ def with_notes(folder, text):
 # --- Releases and the pin ---------------------------------------------------------------------------------------------
 
 
-def test_another_clone_deploys_despite_a_pin_as_in_0_9_until_it_follows_the_warning(shop, cluster, clone, caplog):
-    release_notes(shop, "bad")
-    up(shop, "--rollback")
-    other = clone(shop)
-
-    assert "write `shared_pin: true` under `service`" in " ".join(up(other).stderr.split())
-    assert "brings back the models of release 2" in caplog.text
-    assert served_notes(cluster) == "bad"
-
-    up(shop)
-    assert served_notes(cluster) is None
-
-    edit(other, service={"shared_pin": True})
-    up(other)
-    assert served_notes(cluster) is None
-
-
-def test_a_clone_rolls_back_and_every_other_clone_keeps_a_shared_pin(shop, cluster, clone, caplog):
-    edit(shop, service={"shared_pin": True})
+def test_a_clone_rolls_back_and_every_other_clone_keeps_the_pin(shop, cluster, clone, caplog):
     cluster.serve_run(with_notes(shop, "good"))
     cluster.serve_run(with_notes(shop, "bad"))
 
@@ -88,8 +69,7 @@ def test_a_clone_rolls_back_and_every_other_clone_keeps_a_shared_pin(shop, clust
         assert "is pinned to release 2" in caplog.text
 
 
-def test_deleting_the_releases_ends_the_pin_as_in_0_9_but_no_later_one(shop, cluster, clone):
-    edit(shop, service={"shared_pin": True})
+def test_deleting_the_releases_ends_the_pin_but_no_later_one(shop, cluster, clone):
     release_notes(shop, "bad")
     up(shop, "--rollback")
 
@@ -155,13 +135,6 @@ def test_a_failed_first_deployment_leaves_its_serve_config_but_no_release(shop, 
     assert numbers(other) == []
 
 
-def test_a_failed_test_query_only_warns_in_serve_run(shop, cluster, monkeypatch):
-    monkeypatch.setattr(verification, "faults", lambda *_: {"small": "KeyError: 'age'"})
-
-    assert attempt(shop, "up", *ADDRESS).exit_code == 1
-    assert "warning: the service is running, but small raised" in cluster.serve_run(coe.open(shop))
-
-
 def test_files_beyond_the_limit_are_named_and_can_come_from_the_project(shop, cluster, clone, monkeypatch):
     monkeypatch.setattr(service_record, "MAX_SHARED_BYTES", 200_000)
     release_notes(shop, "large " * 40_000)
@@ -181,7 +154,6 @@ def test_files_beyond_the_limit_are_named_and_can_come_from_the_project(shop, cl
 
 
 def test_the_cache_restores_the_record_to_a_new_cluster(shop, cluster, clone):
-    edit(shop, service={"shared_pin": True})
     release_notes(shop, "good")
     release_notes(shop, "bad")
     up(shop, "--rollback")
@@ -194,7 +166,7 @@ def test_the_cache_restores_the_record_to_a_new_cluster(shop, cluster, clone):
 
 
 def test_the_store_restores_the_pin_to_a_new_cluster_and_gets_no_model(shop, cluster, clone, tmp_path):
-    edit(shop, service={"shared_pin": True, "ledger": {"parquet": str(tmp_path / "store")}})
+    edit(shop, service={"ledger": {"parquet": str(tmp_path / "store")}})
     release_notes(shop, "good")
     release_notes(shop, "bad")
     up(clone(shop), "--rollback")

@@ -4,6 +4,7 @@ import os
 import subprocess
 import sys
 import time
+from unittest import mock
 
 import numpy as np
 import pytest
@@ -156,18 +157,38 @@ def test_an_opt_out_keeps_the_error_budget_the_named_data_and_the_users_files(pr
     assert (rounds.tested_until_s, rounds.released_until_s, rounds.failed_rounds) == (20, 10, 2)
 
 
-@pytest.mark.parametrize("ledger", [{"input_rows": 100}, {}])
-def test_an_export_stays_as_in_0_9_until_the_project_chooses_a_retention(project, caplog, ledger):
-    export = write_export(project, 91)
-
+@pytest.mark.parametrize(("ledger", "remaining"), [({"input_rows": 100}, [False, True]), ({}, [False, False])])
+def test_an_export_expires_by_default(project, ledger, remaining):
+    exports = [write_export(project, 91), write_export(project, 89)]
     write_settings(project.folder, ledger)
-    coe.open(project.folder)
-    assert export.exists()
-    assert "write `history_days: 90` under `service.ledger`" in caplog.text
 
-    write_settings(project.folder, ledger | {"history_days": 90})
     coe.open(project.folder)
-    assert not export.exists()
+
+    assert [path.exists() for path in exports] == remaining
+
+
+def test_an_image_that_the_data_names_expires_afterward(project):
+    image = write_file(write_export(project, 91).with_name("000001.png"))
+    (project.folder / "rows.csv").write_text(f"image\n{image.relative_to(project.folder)}\n")
+    write_settings(project.folder, {"input_rows": 100})
+    coe.open(project.folder)
+    assert image.exists()
+
+    (project.folder / "rows.csv").unlink()
+    coe.open(project.folder)
+    assert not image.parent.exists()
+
+
+def test_a_history_stays_until_its_error_budget_is_recorded(project, history, caplog):
+    write_settings(project.folder, ledger={})
+
+    with mock.patch.object(os, "replace", side_effect=OSError("No space left")):
+        coe.open(project.folder)
+    assert history.exists()
+    assert "No space left" in caplog.text
+
+    assert read_rounds(coe.open(project.folder).cache).failed_rounds == 2
+    assert not history.exists()
 
 
 def test_a_misspelled_key_is_no_opt_out(project, history):

@@ -37,6 +37,7 @@ from coe.project.running import running
 from coe.project.services import Service, ServiceIndex, add_to_index, on_nodes, read_index
 from coe.project.stop_requests import describe_process
 from coe.storage import files
+from coe.storage.migrations import migrate
 from coe.storage.versioned import read_fields, write_fields
 from coe.types import FrozenModel
 
@@ -197,7 +198,7 @@ class SharedRecord:
         cache = self._project.cache
         history = read_history(cache, is_local=False)
 
-        # Up to release 0.10.0, a store had one record for the services of all clusters.
+        # A record that the store's index does not list may be that of any cluster's service.
         is_indexed = any(entry.subfolder == self._store_subfolder for entry in self._store_index.services)
         is_identified = copy is self._on_head or (is_indexed and cache.service is not None and bool(cache.service.id))
         is_ours = is_identified or not history.releases or history.shares_release_with(copy.history)
@@ -398,7 +399,7 @@ def _parse(content: bytes, place: str) -> ServiceRecord:
     try:
         fields = json.loads(content)
         check_version(place, fields.get("version"), HISTORY_VERSION)
-        return ServiceRecord.model_validate(fields)
+        return ServiceRecord.model_validate(migrate(fields, place, kind="service_record"))
     except (ValueError, AttributeError):
         raise ValueError(f"{place} is damaged; delete it, and the next deployment restores it from .coe") from None
 

@@ -205,7 +205,7 @@ class AnswerHistory:
         path = self.project.data_files[0].resolve()
         at_s = OWN_ROWS_S
         if path.is_relative_to(self.project.cache.path(EXPORTS).resolve()):
-            at_s = Export(path.parent).oldest_query_s(self.project.file.service.ledger.input_hours)
+            at_s = Export(path.parent).age.oldest_s
             self._spend(Rounds(tested_until_s=path.stat().st_mtime))
 
         answers = table.answers[:, 0]

@@ -14,7 +14,7 @@ from functools import cached_property
 from coe.data.dataset import DataSet
 from coe.errors import CannotCertify, Infeasible, InvalidInput, Unavailable
 from coe.project.classifiers.deployable import has_live_data, missing_data, recorded_deployment
-from coe.project.classifiers.deployment_record import DeploymentRecord, settings_digests
+from coe.project.classifiers.deployment_record import DeploymentRecord, settings_digests, with_current_settings
 from coe.project.classifiers.live.observing import observe_service
 from coe.project.classifiers.live.refutation import live_evidence
 from coe.project.classifiers.live.sample_shortfall import Shortfall, expected_shortfall
@@ -98,6 +98,6 @@ class Incumbent:
         """The latest record of the current data, whatever the other settings were."""
         data = settings_digests(self.project.file)["data"]
         for plan in reversed(read_results(self.project.cache).live_plans):
-            if plan.record.settings.get("data") == data:
+            if with_current_settings(plan.record, self.project).settings.get("data") == data:
                 return plan.record
         return recorded_deployment(self.project)

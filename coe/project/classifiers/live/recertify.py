@@ -14,7 +14,6 @@ from coe.deploy.local_cluster import default_address
 from coe.errors import CoeError, Command, InvalidInput, Problem, Unavailable
 from coe.ledger.input_sample import InputFormat, Reservoir, merge_reservoirs, read_sample_files
 from coe.ledger.reading import readers_by_plan
-from coe.ledger.sums_file import replace_file
 from coe.project.classifiers.kind import Classifiers
 from coe.project.classifiers.live.answer_history import AnswerHistory
 from coe.project.classifiers.live.candidate import drafting
@@ -25,7 +24,7 @@ from coe.project.classifiers.live.refutation import serves_cascade_without_alert
 from coe.project.classifiers.live.replayed_rows import without_replayed_rows
 from coe.project.classifiers.live.retraining import retrain
 from coe.project.classifiers.live.sample_shortfall import Shortfall, observed_shortfall
-from coe.project.classifiers.live.sample_table import create_export_folder, last_export, write_sample
+from coe.project.classifiers.live.sample_table import create_export_folder, last_export, save_last_export, write_sample
 from coe.project.classifiers.service_record import SharedRecord, shared_record
 from coe.project.classifiers.stages.error_budget import LOOKS_FILE, SAMPLES_FILE, recorded_attempts
 from coe.project.classifiers.stages.inputs import data_settings
@@ -35,7 +34,6 @@ from coe.project.exports import create_export
 from coe.project.file import FILE
 from coe.project.folder import ProjectFolder
 from coe.project.kind import Output
-from coe.project.layout import LAST_EXPORT
 from coe.project.on_cluster import LEDGER, collect, delete_expired_inputs, remote_ledger
 from coe.project.rounds import merge_rounds, read_rounds
 from coe.project.running import running
@@ -67,7 +65,7 @@ def export_sample(project: ProjectFolder) -> Output:
         return Output(verbatim=str(_write_empty_export(incumbent)), notes=notes)
 
     path, _ = _write_export(incumbent, sample, labels=None)
-    replace_file(project.cache.path(LAST_EXPORT), sample.to_bytes())
+    save_last_export(project, sample)
 
     step = str(Command("sample", "--recertify"))
     if not project.file.is_label_free:

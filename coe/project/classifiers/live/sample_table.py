@@ -15,7 +15,7 @@ import orjson
 from coe.data import images
 from coe.ledger.input_sample import InputFormat, Reservoir, SampledInput, as_array
 from coe.ledger.sums_file import replace_file
-from coe.project.exports import create_export
+from coe.project.exports import ExportAge, create_export, write_age
 from coe.project.folder import ProjectFolder
 from coe.project.layout import LAST_EXPORT
 from coe.project.retention import PrivateRows
@@ -27,6 +27,13 @@ def last_export(project: ProjectFolder) -> Reservoir | None:
     """Return the sample that `coe sample` wrote last, if any."""
     path = project.cache.path(LAST_EXPORT)
     return Reservoir.from_bytes(path.read_bytes(), str(path)) if path.exists() else None
+
+
+def save_last_export(project: ProjectFolder, sample: Reservoir) -> None:
+    """Keep the sample that was just exported, to which labels may refer after the service's sample has moved on."""
+    path = project.cache.path(LAST_EXPORT)
+    write_age(path.parent, ExportAge(sample.rows[0].at_s))
+    replace_file(path, sample.to_bytes())
 
 
 def private_rows(project: ProjectFolder) -> PrivateRows:
