@@ -27,6 +27,7 @@ from coe.report.summarise import gather, summarised
 from coe.report.sums.ledger_totals import LedgerTotals
 from coe.report.types import CloudLine, Report
 from coe.storage import files
+from coe.storage.migrations.plans import has_estimated_price
 from coe.types import Plan
 from coe.types.records import Bench
 from coe.types.sums import HOUR_S, Period
@@ -149,7 +150,7 @@ def served_plans_in(project: ClassifierProject, period: Period) -> tuple[list[Se
 
 def is_estimate(plan: Plan) -> bool:
     """Return whether the node prices are those of other machines than the ones that served the plan."""
-    return is_local(plan) or any(offer.has_estimated_price for offer in plan.offers)
+    return is_local(plan) or has_estimated_price(plan)
 
 
 def _deploy_remedy(project: ClassifierProject) -> str:
