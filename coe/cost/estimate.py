@@ -109,8 +109,6 @@ class CoreTimes(ExtendedModel):
     host_item_s: float = 0.0
     """Seconds of a rented vCPU for each item beside a GPU, whatever the speed of this machine."""
     decodes_in_threads: bool = False
-    left_on_cpu: str = ""
-    """Unused. The files of releases up to 0.9.0 may have it."""
     used_vnni: bool | None = None
     """Whether an int8 model was timed with fast int8 instructions; None for other models."""
     thread_speedups: dict[int, float] | None = None
@@ -126,7 +124,7 @@ class CoreTimes(ExtendedModel):
 
     added: ClassVar[tuple[str, ...]] = (
         *("host_share", "network_share", "wait_s", "slowest"),
-        *("precision", "engine", "work", "host_item_s", "decodes_in_threads", "left_on_cpu", "used_vnni"),
+        *("precision", "engine", "work", "host_item_s", "decodes_in_threads", "used_vnni"),
         "thread_speedups",
         "step_shares",
         "gpu_passes",

@@ -92,7 +92,7 @@ def planned_applications(plan: Plan) -> Iterator[Application]:
     """Yield the applications that a plan calls."""
     for placement in deployment_placements(plan):
         model = placement.member
-        is_relieved = model == plan.workload.reference or plan.cascade.members == (model,)
+        is_relieved = model == plan.workload.reference or plan.cascade.unmonitored.members == (model,)
         share = calls_per_query(plan, model)
         if application := Application.of(plan, model, placement.servers or 1, share, is_relieved=is_relieved):
             yield application

@@ -182,7 +182,7 @@ def _assemble(
     notes = list(report_notes(comparison, usage, bill, served, latency))
     notes += cleared_shift_notes(shift, usage.window)
     if quality.audits is None and needs_monitoring(plan):
-        notes.append(f"{not_monitored(plan)} To detect drift, add `monitoring: audits` to coe.yaml.")
+        notes.append(f"{not_monitored(plan)} To detect drift, set `monitoring: audits` in coe.yaml.")
 
     ledger_warnings = [note for note in ledger_notes if not isinstance(note, RoutineNote)]
     report = Report(

@@ -137,8 +137,8 @@ class Profile(ExtendedModel):
 
     @property
     def is_timed_locally(self) -> bool:
-        """Whether a core of the planning machine was timed. Files up to release 0.5.0 record that only in `source`."""
-        return self.timed_on == "local_core" or self.source.startswith("timed on one core of")
+        """Whether a core of the planning machine was timed."""
+        return self.timed_on == "local_core"
 
     @model_validator(mode="after")
     def _timings_make_sense(self) -> Self:
@@ -300,7 +300,7 @@ class Offer(ExtendedModel):
     instance_type: str | None = None
     """The provider's own name for the machine, where `node_type` had to add a region or market."""
     is_priced_by_analogy: bool = False
-    """Whether the price is that of a similar instance type. Read it through `has_estimated_price`."""
+    """Whether the price is that of a similar instance type. For a plan, ask `migrations.plans.has_estimated_price`."""
     source: str
     date: Day
 
@@ -362,11 +362,6 @@ class Offer(ExtendedModel):
         """The most nodes that all its quotas allow if no other type runs; None if it has no quota."""
         limits = [int(quota.limit / taken) for quota in self.family_quotas if (taken := quota.taken_by(self))]
         return min(limits if self.quota is None else [*limits, self.quota], default=None)
-
-    @property
-    def has_estimated_price(self) -> bool:
-        """Whether the price is another instance type's. Files up to release 0.5.0 record that only in `source`."""
-        return self.is_priced_by_analogy or self.source.startswith("this machine, priced like")
 
     @property
     def devices_per_node(self) -> int:

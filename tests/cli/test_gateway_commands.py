@@ -49,6 +49,15 @@ def test_bench_replays_each_logged_request_once_with_the_token(capsys):
     assert "1 failed: HTTP 503" in output
 
 
+def test_bench_takes_the_peak_of_a_varying_load(capsys):
+    with Path("coe.yaml").open("a") as file:
+        file.write("promise: {p99: 5 s, load: {mean: 1/day, peak: 2/day}}\n")
+
+    assert run(["bench", "--url", "http://127.0.0.1:1", "--seconds", "1"]) == 2
+
+    assert f"is too short for a request at {2 / 86_400:g}/s" in capsys.readouterr().err
+
+
 def test_bench_fails_if_no_request_is_answered(capsys):
     with running(Provider(keys={"secret"})) as url:
         assert run(f"bench --url {url} --load 100/s --seconds 0.1".split()) == 1

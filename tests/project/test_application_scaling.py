@@ -13,7 +13,7 @@ from coe.members.deployment_entry import ReplicaSettings
 from coe.project.classifiers.stages import replica_settings
 from coe.project.opening import kind_of
 from coe.project.statement import statement
-from coe.report.applications import Application
+from coe.report.applications import Application, planned_applications
 from coe.report.live.view import live_view
 from coe.report.replay import SteppedLoad
 from coe.report.savings import saving_breakdown
@@ -130,3 +130,16 @@ def test_replicas_stay_within_their_bounds_and_ignore_a_short_burst():
     load = SteppedLoad(np.array([0.0, 9, 0, 9, 9, 9, 0, 0]), step_s=30)
 
     assert application.replay_replicas(load).tolist() == [0, 0, 0, 0, 0, 30, 30, 0]
+
+
+@pytest.mark.slow
+def test_an_application_that_answers_alone_is_assumed_to_autoscale_although_it_is_audited(tmp_path, monkeypatch):
+    plan = open_project(tmp_path, monkeypatch, None).plan()
+    audited = {
+        "cascade": coe.Cascade(tiers=(coe.Tier(members=("large",)),)).audited_by("small"),
+        "workload": plan.workload.model_copy(update={"reference": "small"}),
+    }
+
+    (application,) = planned_applications(plan.model_copy(update=audited))
+
+    assert application.scaling == ServerScaling()

@@ -5,6 +5,8 @@ import dataclasses
 import json
 import lzma
 import pickle
+import pkgutil
+from importlib import import_module
 from pathlib import Path
 
 import pytest
@@ -13,6 +15,7 @@ from pydantic import BaseModel
 import coe
 from coe.project.classifiers.check.result import Check
 from coe.simulator.figures import Simulated
+from coe.storage.moved_modules import MODULES, RENAMED
 from tests.support.fleet_case import aws_plan
 
 
@@ -79,3 +82,25 @@ def test_a_check_keeps_the_warnings_that_it_had_before_notes_existed():
     vars(earlier).update(name="shop", plan=aws_plan(), found=None, warnings=("Look at the data.",))
 
     assert "Look at the data." in pickle.loads(pickle.dumps(earlier)).warnings
+
+
+def test_a_field_that_no_longer_exists_is_dropped():
+    costs = coe.Costs(source="my bill", per_call={"small": 0.1})
+    earlier = costs.model_copy()
+    vars(earlier)["retired"] = True
+    earlier.model_fields_set.add("retired")
+
+    loaded = pickle.loads(pickle.dumps(earlier))
+
+    assert vars(loaded) == vars(costs)
+    assert loaded.model_fields_set == {"source", "per_call"}
+
+
+def test_every_moved_name_leads_somewhere():
+    for module, place in MODULES.items():
+        assert import_module(module).__name__ == module
+        assert import_module(place)
+
+    for name, place in RENAMED.items():
+        module, _, attribute = name.rpartition(".")
+        assert getattr(import_module(module), attribute) is pkgutil.resolve_name(place)

@@ -1,4 +1,4 @@
-"""What releases have stored opens whole. The projects in `tests/stored` were made by each release itself (`make.sh` there)."""
+"""What releases have stored opens whole. Each release wrote its own files in `tests/stored`."""
 
 from __future__ import annotations
 
@@ -15,12 +15,14 @@ import coe
 from coe.cost.estimate import CoreTimes
 from coe.errors import InvalidInput
 from coe.ledger import read_ledger
+from coe.ledger.reading import plans_in
 from coe.project.classifiers import bills
 from coe.project.gateway import bills as gateway_bills
 from coe.report.summarise import summarise
 from coe.storage import files
-from coe.storage.files import KINDS
+from coe.storage.files import KINDS, LAZY_KINDS
 from coe.types import Front, Looks, Member, Plan
+from coe.types.records import Answer
 from coe.types.tables import PredictionTable
 
 STORED = Path(__file__).parents[1] / "stored"
@@ -46,7 +48,7 @@ def ours() -> list[Path]:
     found = [p for p in STORED.rglob("*.npz") if p.name == "predictions.npz"]
     for path in (p for p in STORED.rglob("*") if p.suffix in (".yaml", ".json")):
         data = yaml.safe_load(path.read_text())
-        if isinstance(data, dict) and data.get("kind") in KINDS:
+        if isinstance(data, dict) and data.get("kind") in (KINDS | LAZY_KINDS):
             found.append(path)
     return sorted(found)
 
@@ -116,7 +118,9 @@ def test_the_evidence_and_the_bill_of_routes_are_kept(tmp_path: Path) -> None:
 @pytest.mark.slow
 @pytest.mark.parametrize("path", sorted(STORED.rglob("serve.yaml")), ids=lambda path: str(path.relative_to(STORED)))
 def test_applications_of_every_release_are_built(path: Path) -> None:
-    (application,) = yaml.safe_load(path.read_text())["applications"]
+    # The changelog's upgrade step for the files of 0.1.0.
+    text = path.read_text().replace("deployments.app:build", "coe.serving.app:build")
+    (application,) = yaml.safe_load(text)["applications"]
     module, _, name = application["import_path"].partition(":")
     build = getattr(import_module(module), name)
     (arguments,) = (kind for key, kind in build.__annotations__.items() if key != "return")
@@ -150,3 +154,46 @@ def test_a_front_of_0_1_0_can_be_read_and_certifies_nothing() -> None:
 def test_gears_are_refused_with_what_took_their_place() -> None:
     with pytest.raises(InvalidInput, match=r"gears were removed.*scaling: \{policy: reach\}.*promise: \{load"):
         coe.read(STORED / "0.1.0" / "gears.yaml")
+
+
+def test_a_ledger_of_0_1_0_is_matched_with_the_plan_beside_it(tmp_path: Path) -> None:
+    folder = STORED / "0.1.0"
+    plan = coe.read(folder / "plan.yaml")
+    (written,) = (folder / "ledger").iterdir()
+    named = json.loads(written.read_text().partition("\n")[0])["plan"]
+    assert named != plan.fingerprint()
+
+    assert LedgerReader(folder / "ledger").plan_fingerprint == plan.fingerprint()
+    assert plans_in(folder / "ledger") == {plan.fingerprint()}
+
+    # Neither another plan nor a damaged one is taken for it.
+    shutil.copytree(folder / "ledger", tmp_path / "ledger")
+    shutil.copy(STORED / "0.2.0/points/dot-coe/plan.yaml", tmp_path)
+    (tmp_path / "damaged.yaml").write_text("kind: plan\ncascade: [")
+    assert LedgerReader(tmp_path / "ledger").plan_fingerprint == named
+
+
+def test_a_project_bills_a_ledger_of_0_1_0_together_with_its_own(points: coe.Project) -> None:
+    folder = STORED / "0.1.0"
+    shutil.copytree(folder / "ledger", points.cache.path("ledger"), dirs_exist_ok=True)
+    shutil.copy(folder / "plan.yaml", points.cache.path("ledger"))
+    plan = coe.read(folder / "plan.yaml")
+    alone = summarise(plan, read_ledger(folder / "ledger").records)
+
+    by_plan = {bill.plan_fingerprint: bill for bill in bills.past_bills(points)}
+
+    assert len(by_plan) == 2
+    billed = by_plan[plan.fingerprint()]
+    assert billed.served.answered == alone.served.answered > 0
+    assert [cost.usd for cost in billed.costs] == pytest.approx([cost.usd for cost in alone.costs])
+
+
+def test_a_ledger_of_0_11_0_names_its_plan_and_agrees_with_its_sums() -> None:
+    folder = STORED / "0.11.0" / "ledger"
+    plan = coe.read(next(folder.glob("*.plan.json")))
+    ledger = LedgerReader(folder)
+
+    answers = [record for record in read_ledger(folder).records if isinstance(record, Answer)]
+
+    assert ledger.plan_fingerprint == plan.fingerprint()
+    assert sum(hour.requests for hour in ledger.sums().hours) == len(answers) > 0

@@ -6,8 +6,10 @@ import numpy as np
 import pytest
 
 from coe.ledger.summing import Tally
+from coe.report.pricing.measured_baseline import with_measured_baseline
 from coe.report.speeds import MIN_CALLS, measure_speeds
 from coe.report.sums.totals import Totals
+from coe.types import Cascade, Tier
 from coe.types.observations import BatchCurve
 from coe.types.records import BatchRun
 from tests.support import report_case as case
@@ -85,3 +87,13 @@ def test_a_time_that_idle_neighbors_explain_is_no_slowdown(recorded, factor):
 def test_a_machine_in_place_of_the_planned_nodes_measures_nothing():
     offers = tuple(offer.model_copy(update={"market": "simulated"}) for offer in PLAN.offers)
     assert speed_of(calls(500), plan=PLAN.model_copy(update={"offers": offers})) is None
+
+
+def test_a_plan_that_is_its_own_baseline_gains_no_saving_from_running_slowly():
+    alone = Cascade(tiers=(Tier(members=("large",)),))
+    slow = speed_of(calls(4000, call_s=0.03, item_s=0.003))
+    assert with_measured_baseline(PLAN, [slow], 1.0).is_repriced
+
+    for cascade in (alone, alone.audited_by("small")):
+        plan = PLAN.model_copy(update={"cascade": cascade})
+        assert with_measured_baseline(plan, [slow], 1.0).plan == plan

@@ -32,7 +32,7 @@ def shift_alert(plan: Plan, status: ShiftStatus | None, *, has_audits: bool) -> 
 
     step = f"see the audits in {Command('report')}"
     if not has_audits:
-        step = f"add `monitoring: audits` to coe.yaml to measure it, or {recovery_steps(plan, samples_inputs=False)}"
+        step = f"set `monitoring: audits` in coe.yaml to measure it, or {recovery_steps(plan, samples_inputs=False)}"
 
     first_tier = " + ".join(plan.cascade.tiers[0].members)
     return (

@@ -53,7 +53,7 @@ def with_measured_baseline(plan: Plan, speeds: Sequence[Speed], load_per_s: floa
     """
     baseline = plan.baseline
     own = [speed for speed in speeds if baseline is not None and speed.placement.members == (baseline.member,)]
-    if baseline is None or not own or (plan.cascade.members == (baseline.member,) and not baseline.engine):
+    if baseline is None or not own or (plan.cascade.unmonitored.members == (baseline.member,) and not baseline.engine):
         return MeasuredBaseline(plan)
     if plan.month is not None and plan.month.single_autoscaled is not None and not plan.month.single_rent:
         return MeasuredBaseline(plan)

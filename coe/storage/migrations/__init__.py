@@ -10,7 +10,7 @@ from __future__ import annotations
 from collections.abc import Callable
 from typing import Any
 
-from coe.storage.migrations import cascades, exports, histories, services, tokens
+from coe.storage.migrations import cascades, exports, gates, histories, profiles, services, tokens
 
 Migration = Callable[[dict[str, Any], str], dict[str, Any]]
 """Takes a file's content and its path, and returns the migrated content without changing the argument.
@@ -20,15 +20,18 @@ A shape that changed without a new version shares its number with today's, which
 
 MIGRATIONS: dict[tuple[str, int], Migration] = {
     ("cascade", 1): cascades.drop_name,
+    ("coe-gate", 1): gates.rename_features,
     ("export_age", 1): exports.mark_as_kept,
     ("front", 1): cascades.front_to_version_2,
     ("gears", 1): cascades.refuse_gears,
     ("history", 1): histories.complete_history,
     ("history", 2): histories.complete_history,
     ("plan", 1): cascades.drop_name_in_plan,
+    ("profiles", 1): profiles.mark_local_timings,
     ("service_index", 1): services.drop_last_up,
     ("service_record", 1): histories.complete_record,
     ("service_record", 2): histories.complete_record,
+    ("timings", 1): profiles.drop_left_on_cpu,
     ("tokens", 1): tokens.rename_token_counts,
 }
 """The migration for each kind and version."""

@@ -12,7 +12,7 @@ from coe.errors import InvalidInput, Problem
 
 def drop_name(cascade: dict[str, Any], _where: str) -> dict[str, Any]:
     """Remove a cascade's name."""
-    return _without(cascade, "name")
+    return _unnamed(cascade)
 
 
 def drop_name_in_plan(plan: dict[str, Any], _where: str) -> dict[str, Any]:
@@ -56,7 +56,11 @@ def _is_only(point: Any, member: object) -> bool:
 
 def _with_unnamed_cascade(data: dict[str, Any]) -> dict[str, Any]:
     cascade = data.get("cascade")
-    return {**data, "cascade": _without(cascade, "name")} if isinstance(cascade, dict) else data
+    return {**data, "cascade": _unnamed(cascade)} if isinstance(cascade, dict) else data
+
+
+def _unnamed(cascade: dict[str, Any]) -> dict[str, Any]:
+    return _without(cascade, "name") if isinstance(cascade.get("name"), str) else cascade
 
 
 def _without(data: dict[str, Any], key: str) -> dict[str, Any]:
