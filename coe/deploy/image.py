@@ -227,11 +227,6 @@ def own_image(plan: AnyPlan, setup: ClusterSetup) -> str:
     return name if is_pinned else f"{name}:{setup.content}"
 
 
-def container_image(plan: AnyPlan, setup: ClusterSetup) -> str:
-    """Return the image of the Kubernetes pods."""
-    return setup.image or own_image(plan, setup)
-
-
 TAG_DIGITS = 12
 
 

@@ -23,12 +23,10 @@ from coe.web.open_files import ON_NODES, proxy_setting
 
 @dataclass(frozen=True)
 class ClusterSetup:
-    """Versions, images and places. None leaves a field to Ray's defaults, or to be filled in by hand.
+    """Versions, images and places. None leaves a field to Ray's defaults.
 
     ray_version: of the nodes, ``2.60.0``.      python: as in the tags of Ray's images, ``py311``.
-    image: has Ray, `coe` and the packages that members import; None: Ray's own images, set up when a node starts, and in
-    Kubernetes the image of the generated Dockerfile.
-    machine_image: AMI or source image of the machines.      zone, project: of Google Cloud.
+    machine_image: AMI or source image of the machines.
     is_traced: True where routers send spans, which needs OpenTelemetry.
     redis: host:port of the Redis in which Ray keeps what its head knows; None: the service ends with the head.
     content: of our own image, as a hash: its tag. Empty: it is worked out from the files.
@@ -46,10 +44,7 @@ class ClusterSetup:
 
     ray_version: str
     python: str
-    image: str | None = None
     machine_image: str | None = None
-    zone: str | None = None
-    project: str | None = None
     is_traced: bool = False
     redis: str | None = None
     content: str = ""
@@ -67,14 +62,14 @@ class ClusterSetup:
     @property
     def cpu_image(self) -> str:
         """The container image of nodes without accelerators."""
-        return self.image or f"rayproject/ray:{self.ray_version}-{self.python}"
+        return f"rayproject/ray:{self.ray_version}-{self.python}"
 
     @property
     def gpu_image(self) -> str:
         """The container image of nodes with accelerators."""
         if self.packages_bring_cuda:
             return self.cpu_image
-        return self.image or f"rayproject/ray:{self.ray_version}-{self.python}-gpu"
+        return f"rayproject/ray:{self.ray_version}-{self.python}-gpu"
 
 
 FOLDER = "/home/ray/deploy"

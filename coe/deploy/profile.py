@@ -65,8 +65,6 @@ READY_TIMEOUT_S = 90.0
 AT_ONCE = 2
 """Node types that are profiled at the same time: simulated ones share the cores of one machine."""
 
-"""Words in the `source` of every profile from a simulated accelerator."""
-
 Progress = Callable[[int, int], None]
 Code = Callable[[Member], str | None]
 """Member -> the URI from which the connected cluster's nodes get its code and weights; None where it has none."""
@@ -99,8 +97,6 @@ def profile_members(
     today: str,
     sample: NDArray[Any] | None = None,
     progress: Progress | None = None,
-    known: Sequence[Profile] = (),
-    keep: Callable[[Profile], None] | None = None,
     code: Code | None = None,
     rows: NDArray[Any] | None = None,
     repeated: Repeated | None = None,
@@ -114,8 +110,7 @@ def profile_members(
     `max_s` bounds the seconds per member, accelerator and batch size; within it there are at least `min_runs` runs. Batches are
     drawn from `sample` (n, *input_shape) where given, and are uniform in [0, 1) otherwise; replayed tables are asked for their
     first row. `today` dates the profiles. `progress` gets (members measured, members times accelerators) from several threads,
-    one at a time. Profiles in `known` of the same code and batch sizes are not measured again; `keep` gets every new profile as
-    soon as it is complete, one at a time. Without `code`, every node needs `base_dir`. `repeated` gets each member's reply to
+    one at a time. Without `code`, every node needs `base_dir`. `repeated` gets each member's reply to
     `rows` on each GPU type. With `tries_larger`, the batch size on a GPU is then doubled for as long as that lowers the time
     per item and fits in memory. With `skip`, a member that fails on a node type is passed to it, unless all do.
 
@@ -140,9 +135,7 @@ def profile_members(
         if not offers:
             rule = "has only GPU worker nodes, but the models run only on CPUs"
             raise InvalidInput(Problem("cluster", rule, address, "add a worker node without a GPU"))
-        counter = _Counter(
-            progress, sum(len(_members_on(offer, pool, base_dir)) for offer, _ in offers), keep, repeated
-        )
+        counter = _Counter(progress, sum(len(_members_on(offer, pool, base_dir)) for offer, _ in offers), repeated)
         work = _Measurement(
             pool,
             base_dir=base_dir,
@@ -151,7 +144,6 @@ def profile_members(
             max_s=max_s,
             today=today,
             sample=sample,
-            known=tuple(known),
             rows=rows,
             tries_larger=tries_larger,
         )
@@ -186,28 +178,15 @@ class _Measurement:
     max_s: float
     today: str
     sample: NDArray[Any] | None
-    known: tuple[Profile, ...] = ()
     rows: NDArray[Any] | None = None
     tries_larger: bool = False
 
-    def measured_before(self, member: Member, accelerator: str) -> Profile | None:
-        """The known profile of the member there, if its code and the batch sizes are still the same."""
-        code = fingerprint(member, self.base_dir)
-        sizes = sorted(self.batch_sizes)
-        for p in self.known:
-            if (p.member, p.accelerator, p.code) == (member.name, accelerator, code):
-                return p if [t.batch_size for t in p.timings] == sizes else None
-        return None
-
 
 class _Counter:
-    """A counter of finished measurements that passes them to `progress` and `keep`."""
+    """A counter of finished measurements that passes them to `progress` and `repeated`."""
 
-    def __init__(
-        self, progress: Progress | None, total: int, keep: Callable[[Profile], None] | None, repeated: Repeated | None
-    ) -> None:
+    def __init__(self, progress: Progress | None, total: int, repeated: Repeated | None) -> None:
         self._progress = progress
-        self._keep = keep
         self._total = total
         self._done = 0
         self._repeated = repeated
@@ -218,8 +197,6 @@ class _Counter:
             if new is not None and reply is not None and self._repeated is not None:
                 self._repeated(new, reply)
             self._done += 1
-            if new is not None and self._keep is not None:
-                self._keep(new)
             if self._progress is not None:
                 self._progress(self._done, self._total)
 
@@ -261,10 +238,6 @@ def _profiles_on(
     """Profiles of all members on one node type. A member's error is added to `failures` if given, and else raised."""
     profiles, hop_p99_s = [], None
     for member in _members_on(offer, work.pool, work.base_dir):
-        if (before := work.measured_before(member, offer.accelerator)) is not None:
-            profiles.append(before)
-            counter.step()
-            continue
         options, folder = replica_options(offer, 1.0) | {"label_selector": selector}, str(work.base_dir)
         if code is not None:
             with counter.lock:  # packages are made in one folder
@@ -527,28 +500,6 @@ def _assigned_gpu() -> str:
     device_id = visible[0].device_id if visible else "0"
     name = listed[int(device_id)].name if device_id.isdigit() else visible[0].accelerator
     return f"{name}, driver {listed[0].driver}"
-
-
-def device_clock() -> Callable[[], float]:
-    """A clock in seconds that is read once the device has finished all earlier work.
-
-    On a GPU these are times of CUDA events on its current stream, so that work still in progress when a call returns counts for
-    the call that started it; elsewhere the process's clock.
-    """
-    if not _gpu_name():
-        return time.perf_counter
-    import torch
-
-    origin = torch.cuda.Event(enable_timing=True)
-    origin.record()
-
-    def seconds() -> float:
-        now = torch.cuda.Event(enable_timing=True)
-        now.record()
-        now.synchronize()
-        return float(origin.elapsed_time(now)) / 1000
-
-    return seconds
 
 
 def _torch_version() -> str:

@@ -39,7 +39,6 @@ from coe.deploy.manifests.systemd import HEAD_UNIT, WORKER_UNIT
 from coe.deploy.node_groups import (
     FOLDER,
     MARK,
-    ClusterSetup,
     cluster_name,
     environment,
     gate_digests,
@@ -49,7 +48,6 @@ from coe.deploy.node_groups import (
 )
 from coe.errors import InvalidInput
 from coe.types import Access, Cascade, Link, Offer, Plan, RouterPlacement, Sites, Tier
-from coe.types.kubernetes import KubernetesSettings
 from tests.deploy.manifests_case import SERVE
 from tests.support import factories
 from tests.support.fleet_case import (
@@ -457,30 +455,14 @@ def test_amd_accelerators_are_their_own_resource() -> None:
     assert last["template"]["spec"]["containers"][0]["resources"]["limits"]["amd.com/gpu"] == "1"
 
 
-def test_options_that_do_not_fit_the_plan_stay_errors() -> None:
-    with pytest.raises(InvalidInput, match="zone: must be in the plan's region, us-central1, got europe-west1-b"):
-        cluster_files(gcp_plan(), SERVE, ClusterSetup("2.60.0", "py311", zone="europe-west1-b"))
-
-
 def test_what_was_not_given_is_said() -> None:
     bare = cluster_files(gcp_plan(), SERVE, SETUP)
     assert any("project_id is empty" in n for n in bare.notes)
     assert any("zone us-central1-b" in n for n in bare.notes)
     assert "gcp-access.sh fills in provider.project_id" in bare.texts["gcp.yaml"]
-    full = ClusterSetup(
-        "2.60.0", "py311", image="repo/coe:1", zone="us-central1-a", project="mine", machine_image="image"
-    )
-    told = cluster_files(gcp_plan(), SERVE, replace(full, kubernetes=KubernetesSettings(restricted=True)))
-    assert told.notes == (
-        "gcp.yaml: service.machine_image must have NVIDIA's container toolkit and driver 580 or newer",
-    )
-    assert told.launcher is not None
-    assert told.launcher["provider"] == {
-        "type": "gcp", "region": "us-central1", "availability_zone": "us-central1-a", "project_id": "mine"
-    }  # fmt: skip
-    assert told.launcher["setup_commands"] == []
-    assert told.launcher["docker"]["image"] == "repo/coe:1"
-    assert "repo/coe:1" in told.texts["rayservice.yaml"]
+
+    told = cluster_files(gcp_plan(), SERVE, replace(SETUP, machine_image="image"))
+    assert "gcp.yaml: service.machine_image must have NVIDIA's container toolkit and driver 580 or newer" in told.notes
 
 
 @pytest.mark.skipif(find_spec("torch") is None, reason="needs torch's version")

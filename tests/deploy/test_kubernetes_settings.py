@@ -134,13 +134,12 @@ def test_every_pod_has_a_node_selector_to_which_an_overlay_can_add_labels(node_t
     assert all(pod["spec"]["nodeSelector"] for pod in templates(generate(small_plan(offer, *others)).service))
 
 
-@pytest.mark.parametrize("setup", [SETUP, replace(SETUP, image="mine:1"), replace(SETUP, built_image="mine")])
-@pytest.mark.parametrize("restricted", [None, False, True])
+@pytest.mark.parametrize("setup", [SETUP, replace(SETUP, built_image="mine")])
+@pytest.mark.parametrize("restricted", [False, True])
 def test_an_image_keeps_its_user_and_capabilities_unless_pods_are_restricted(setup, restricted):
     files = generate(setup=setup, kubernetes={"restricted": restricted})
 
-    assert ("securityContext" in files.texts["rayservice.yaml"]) is bool(restricted)
-    assert any("restricted: true" in note for note in files.notes) is (restricted is None)
+    assert ("securityContext" in files.texts["rayservice.yaml"]) is restricted
 
 
 def test_the_port_of_the_service_must_not_be_one_of_the_fixed_ports():

@@ -373,7 +373,7 @@ def test_a_new_kuberay_cluster_starts_with_the_planned_replicas(policy, ceiling,
     scaling = Scaling(policy=policy, max_replicas=ceiling)
     config = serve_config(plan, ledger_dir=None, scaling=scaling, access=Access(anyone=True))
 
-    spec = ray_service(plan, config, ClusterSetup("2.60.0", "py311", image="shop", scaling=scaling))["spec"]
+    spec = ray_service(plan, config, ClusterSetup("2.60.0", "py311", built_image="shop:1", scaling=scaling))["spec"]
     (large,) = (d for d in built(yaml.safe_load(spec["serveConfigV2"])).deployments if d.name == name)
     (group,) = (g for g in spec["rayClusterConfig"]["workerGroupSpecs"] if "g5.xlarge" in g["labels"].values())
 

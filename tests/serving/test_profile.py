@@ -12,7 +12,7 @@ import pytest
 
 from coe.deploy.profile import _answer_of, profile_members
 from coe.errors import CoeError, InvalidInput, Unavailable
-from coe.types import Fleet, Member, Pool, Prices, Profile, Profiles
+from coe.types import Fleet, Member, Pool, Prices, Profiles
 
 CODE = """
 import time
@@ -148,28 +148,6 @@ def test_a_node_type_that_is_fully_taken_is_reported(ray_session: str, test_flee
         _answer_of(never, test_fleet.prices.offer("t4"), 0.2)
     ray.cancel(never, force=True)
     assert ray_session
-
-
-def test_what_is_known_is_not_measured_again_unless_its_code_changed(
-    ray_session: str, test_fleet: Fleet, folder: Path, measured: Measured
-) -> None:
-    on_t4 = [p for p in measured.profiles.profiles if p.accelerator == "T4"]
-    changed = measured.profiles.find("spin-1", "A100")
-    assert changed is not None
-    kept: list[Profile] = []
-    again = profile_members(
-        ASKED,
-        folder,
-        test_fleet.prices,
-        ray_session,
-        batch_sizes=(1, 4),
-        max_s=0.05,
-        today=DAY,
-        known=[*on_t4, changed.model_copy(update={"code": "of another version"})],
-        keep=kept.append,
-    )
-    assert [(p.member, p.accelerator) for p in kept] == [("spin-1", "A100"), ("spin-4", "A100")]
-    assert [p for p in again.profiles if p.accelerator == "T4"] == on_t4
 
 
 SILENT = """

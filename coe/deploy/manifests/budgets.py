@@ -2,7 +2,7 @@
 
 from __future__ import annotations
 
-from coe.deploy.image import container_image
+from coe.deploy.image import own_image
 from coe.deploy.manifests import Fields, without_none
 from coe.deploy.manifests.node_selection import tolerations
 from coe.deploy.manifests.pod_settings import pod_selector, security_context
@@ -87,7 +87,7 @@ def _controller(name: str, plan: AnyPlan, setup: ClusterSetup) -> Fields:
     """Return the controller's Deployment. It runs beside a head pod, whose node already has the image."""
     container = {
         "name": "controller",
-        "image": container_image(plan, setup),
+        "image": own_image(plan, setup),
         "command": ["python", "-m", "coe.deploy.budget_controller"],
         "args": [cluster_name(plan)],
         "env": [{"name": "PYTHONPATH", "value": FOLDER}],

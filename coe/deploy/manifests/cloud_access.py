@@ -98,9 +98,9 @@ def _rights(plan: AnyPlan) -> list[dict[str, Any]]:
     return found
 
 
-def google_account(plan: AnyPlan, project: str | None) -> str:
+def google_account(plan: AnyPlan, project: str = PROJECT) -> str:
     """The service account of the head; such a name has at most 30 characters before the @."""
-    return f"{cluster_name(plan)[:25].rstrip('-')}-head@{project or PROJECT}.iam.gserviceaccount.com"
+    return f"{cluster_name(plan)[:25].rstrip('-')}-head@{project}.iam.gserviceaccount.com"
 
 
 def google_access(plan: AnyPlan, region: str) -> str:

@@ -136,7 +136,7 @@ def cluster_files(
         raise InvalidInput(Problem("service.redis", rule, setup.redis))
     scaling = _scaling(serve) if isinstance(plan, Plan) else None
     setup = replace(setup, max_routers=(scaling and scaling.max_routers) or 1, scaling=scaling)
-    setup = replace(setup, packages_bring_cuda=setup.image is None and _packages_bring_cuda(plan))
+    setup = replace(setup, packages_bring_cuda=_packages_bring_cuda(plan))
     from_hub = hub_members(plan, project)
     setup = replace(setup, uses_hub=bool(from_hub) or _has_servers(plan))
     notes = [*_router_notes(plan, setup), *_quota_notes(plan, setup)]
@@ -154,24 +154,23 @@ def cluster_files(
     texts = {}
     if setup.report_settings:
         texts[REPORT_SETTINGS] = first_line(plan, "settings for coe report in this folder") + setup.report_settings
-    if setup.image is None:
-        packages, servers, recipe = _image(plan, serve, setup, project)
-        notes += [f"requirements.txt and Dockerfile: {text}" for _, text in build_warnings(plan, project, setup.trial)]
-        if servers:
-            texts[SERVERS] = (
-                first_line(plan, "packages of the LLM servers, installed in a separate environment") + servers
-            )
-        texts["requirements.txt"] = first_line(plan, "packages that the nodes need in addition to Ray") + packages
-        listing = to_blocks([member.model_dump(mode="json", exclude_defaults=True) for member in from_hub])
-        if from_hub:
-            texts[HUB_MODELS] = first_line(plan, "Hugging Face models that the Dockerfile downloads") + listing
-        if not setup.content:
-            folders = [Path(coe.__file__).parent, *([project] if project and code_uri(serve) == PROJECT_URI else [])]
-            inputs = [packages + servers, recipe, str(gate_digests(plan)), setup.report_settings]
-            inputs += [listing] if from_hub else []
-            setup = replace(setup, content=content_tag(inputs, folders))
-        head = first_line(plan, "container image for rayservice.yaml") + comment(*_image_use(plan, setup))
-        texts["Dockerfile"] = head + recipe
+
+    packages, servers, recipe = _image(plan, serve, setup, project)
+    notes += [f"requirements.txt and Dockerfile: {text}" for _, text in build_warnings(plan, project, setup.trial)]
+    if servers:
+        texts[SERVERS] = first_line(plan, "packages of the LLM servers, installed in a separate environment") + servers
+    texts["requirements.txt"] = first_line(plan, "packages that the nodes need in addition to Ray") + packages
+    listing = to_blocks([member.model_dump(mode="json", exclude_defaults=True) for member in from_hub])
+    if from_hub:
+        texts[HUB_MODELS] = first_line(plan, "Hugging Face models that the Dockerfile downloads") + listing
+    if not setup.content:
+        folders = [Path(coe.__file__).parent, *([project] if project and code_uri(serve) == PROJECT_URI else [])]
+        inputs = [packages + servers, recipe, str(gate_digests(plan)), setup.report_settings]
+        inputs += [listing] if from_hub else []
+        setup = replace(setup, content=content_tag(inputs, folders))
+    head = first_line(plan, "container image for rayservice.yaml") + comment(*_image_use(plan, setup))
+    texts["Dockerfile"] = head + recipe
+
     launched = deployed = None
     try:
         check_one_site(plan)
@@ -410,7 +409,7 @@ def _launcher_text(plan: AnyPlan, data: Fields, serve: dict[str, Any], setup: Cl
         f"  ray exec {file} 'serve deploy {FOLDER}/serve.yaml'",
         *_shutdown_use(file, setup),
     ]
-    if provider["type"] == "gcp" and provider["project_id"] is None:
+    if provider["type"] == "gcp":
         lines.insert(0, f"{GCP_ACCESS} fills in provider.project_id, which ray up requires.")
     return head + comment(*lines) + to_blocks(data)
 
@@ -468,11 +467,9 @@ def _launcher_notes(plan: AnyPlan, provider: Fields, setup: ClusterSetup, code: 
             "the planned price; to plan whole machines, list their types in `machines` without `cluster`"
         )
     if provider["type"] == "gcp":
-        if setup.project is None:
-            yield f"{file}: provider.project_id is empty; {GCP_ACCESS} fills it in"
-        if setup.zone is None:
-            zone = provider["availability_zone"]
-            yield f"{file}: zone {zone} may not offer the plan's accelerators; if so, change it throughout this file"
+        zone = provider["availability_zone"]
+        yield f"{file}: provider.project_id is empty; {GCP_ACCESS} fills it in"
+        yield f"{file}: zone {zone} may not offer the plan's accelerators; if so, change it throughout this file"
     if any(accelerators.is_slice(group.offer.accelerator) for group in groups):
         yield f"{file}: virtual GPUs need NVIDIA's GRID driver; set service.machine_image to an image with it"
     if setup.machine_image is not None and _capabilities(plan):

@@ -23,7 +23,7 @@ from coe.cluster.labels import node_cpus, node_labels
 from coe.cluster.replica_memory import MEMORY_LABEL, declared_bytes
 from coe.cost.mig import mig_profile
 from coe.cost.node_room import usable_gib
-from coe.deploy.image import container_image, for_installed_ray
+from coe.deploy.image import for_installed_ray, own_image
 from coe.deploy.manifests import Fields, InvalidSetting, provider_names, without_none
 from coe.deploy.manifests.mesh import FixedPorts
 from coe.deploy.manifests.node_selection import node_selection
@@ -334,7 +334,7 @@ def _pod(
 
     container = {
         "name": "ray-head" if is_head else "ray-worker",
-        "image": container_image(plan, setup),
+        "image": own_image(plan, setup),
         "args": [EXPORT_MIG_UUIDS] if mig_profile(offer.accelerator) else None,
         "env": _environment(plan, setup, grace_s, is_head=is_head),
         "ports": [{"containerPort": port, "name": name} for name, port in listed.items()],

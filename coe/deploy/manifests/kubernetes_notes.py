@@ -20,7 +20,7 @@ from coe.deploy.manifests.kuberay import (
     tokens_secret,
 )
 from coe.deploy.manifests.pod_settings import ROLE_LABEL, SERVICE_LABEL, api_keys_secret, hub_secret
-from coe.deploy.node_groups import FOLDER, ClusterSetup, api_keys, cluster_groups, cluster_name, gate_files
+from coe.deploy.node_groups import FOLDER, ClusterSetup, api_keys, cluster_groups, cluster_name
 from coe.types import Plan
 from coe.types.billing import DISK_GB
 from coe.types.servers import AnyPlan
@@ -106,18 +106,13 @@ def _node_notes(plan: AnyPlan, serve: dict[str, Any], setup: ClusterSetup) -> It
 
 
 def _image_notes(plan: AnyPlan, setup: ClusterSetup) -> Iterator[str]:
-    if setup.image is None:
-        yield f"build the image from the Dockerfile in the same folder, and push it: {own_image(plan, setup)}"
-    elif setup.is_traced:
-        yield "the image must contain coe[tracing] for the router to send spans"
+    yield f"build the image from the Dockerfile in the same folder, and push it: {own_image(plan, setup)}"
 
     if setup.built_image == own_image(plan, setup):
         yield "the image contains the models, so change the tag in service.image whenever they change"
 
-    held = [*filter(None, [plan.python_path])]
-    held += [f"{FOLDER}/{name}" for name in gate_files(plan)] if setup.image is not None else []
-    if held:
-        yield f"the image must contain these files at the same paths: {', '.join(held)}"
+    if plan.python_path:
+        yield f"the image must contain these files at the same paths: {plan.python_path}"
 
 
 def _ledger_notes(plan: AnyPlan, serve: dict[str, Any], setup: ClusterSetup) -> Iterator[str]:

@@ -14,7 +14,7 @@ from coe.cluster.labels import accelerator_resource, node_cpus, node_labels
 from coe.cluster.replica_memory import MEMORY_LABEL, declared_bytes
 from coe.deploy.hub_token import TOKEN_THERE
 from coe.deploy.image import INSTALL_COMPILER, INSTALL_PACKAGES, INSTALL_PROGRAM, own_image
-from coe.deploy.manifests import Fields, InvalidSetting, provider_names, without_none
+from coe.deploy.manifests import Fields, provider_names, without_none
 from coe.deploy.manifests.cloud_access import google_account, launch_template
 from coe.deploy.node_groups import (
     FOLDER,
@@ -101,7 +101,7 @@ def launcher(plan: AnyPlan, setup: ClusterSetup) -> Fields:
         "cluster_name": cluster_name(plan),
         "max_workers": workers,
         **_autoscaler_options(setup, workers),
-        "provider": _provider(cloud, region, setup),
+        "provider": _provider(cloud, region),
         "auth": {"ssh_user": "ubuntu"},
         "docker": {
             "image": _image(plan, setup, has_gpus=False),
@@ -189,20 +189,16 @@ def _problems(offer: Offer, cloud: str) -> list[Problem]:
     return []
 
 
-def _provider(cloud: str, region: str, setup: ClusterSetup) -> Fields:
+def _provider(cloud: str, region: str) -> Fields:
     if cloud == provider_names.AWS:
         # by default `ray down` only stops instances, and their disks still cost money
         return {"type": "aws", "region": region, "cache_stopped_nodes": False}
-    return {"type": "gcp", "region": region, "availability_zone": zone(region, setup), "project_id": setup.project}
+    return {"type": "gcp", "region": region, "availability_zone": _zone(region), "project_id": None}
 
 
-def zone(region: str, setup: ClusterSetup) -> str:
-    """The zone in `setup`, else the region's zone b, which every region of Google's has."""
-    if setup.zone is None:
-        return f"{region}-b"
-    if not setup.zone.startswith(f"{region}-"):
-        raise InvalidSetting(Problem("zone", f"must be in the plan's region, {region}", setup.zone))
-    return setup.zone
+def _zone(region: str) -> str:
+    """Return the region's zone b, which every region of Google's has."""
+    return f"{region}-b"
 
 
 def _image(plan: AnyPlan, setup: ClusterSetup, *, has_gpus: bool) -> str:
@@ -223,9 +219,6 @@ def _initialization_commands(offer: Offer, cloud: str) -> list[str]:
 
 def _setup_commands(setup: ClusterSetup) -> list[str]:
     """Return the commands that prepare a container. In an image built from the Dockerfile, they download nothing."""
-    if setup.image:
-        return []
-
     compiler = [INSTALL_COMPILER] if setup.packages_bring_cuda else []
     return [*compiler, INSTALL_PACKAGES, INSTALL_PROGRAM]
 
@@ -277,13 +270,13 @@ def _google_node(plan: AnyPlan, group: NodeGroup, setup: ClusterSetup) -> Fields
     labels = {google_label(key): google_label(value) for key, value in cost_tags(plan.name, setup.tags).items()}
     source = {"diskSizeGb": DISK_GB, "sourceImage": setup.machine_image or GOOGLE_IMAGE, "labels": dict(labels)}
     if machine.partition("-")[0] in GOOGLE_HDD_SERIES:
-        source["diskType"] = f"zones/{zone(str(provider_names.region(offer)), setup)}/diskTypes/pd-balanced"
+        source["diskType"] = f"zones/{_zone(str(provider_names.region(offer)))}/diskTypes/pd-balanced"
 
     network = {
         "subnetwork": f"regions/{provider_names.region(offer)}/subnetworks/{name}",
         "accessConfigs": [{"name": "External NAT", "type": "ONE_TO_ONE_NAT"}],
     }
-    account = {"email": google_account(plan, setup.project), "scopes": ["https://www.googleapis.com/auth/compute"]}
+    account = {"email": google_account(plan), "scopes": ["https://www.googleapis.com/auth/compute"]}
     node = {
         "networkInterfaces": [network],
         "tags": {"items": [f"{name}-head"]} if group.is_head else None,
