@@ -9,10 +9,9 @@ import os
 import socket
 import time
 from collections.abc import Callable, Iterator
-from contextlib import AbstractContextManager, contextmanager, suppress
+from contextlib import contextmanager, suppress
 
 from coe.deploy import local_cluster
-from coe.deploy.cancellation import cancellable
 from coe.errors import CoeError, Command, command_application
 from coe.project.folder import ProjectFolder, locked
 from coe.project.layout import STOP_REQUEST
@@ -43,11 +42,6 @@ def locked_ahead(project: ProjectFolder, address: str | None, *command: str) -> 
     finally:
         if is_busy:
             path.unlink(missing_ok=True)
-
-
-def obey_requests(project: ProjectFolder, find_requester: Callable[[], str]) -> AbstractContextManager[None]:
-    """Enclose an update, which another command can end."""
-    return cancellable(find_requester)
 
 
 def watch_requests(project: ProjectFolder) -> Callable[[], str]:

@@ -14,7 +14,7 @@ from collections.abc import Sequence
 from dataclasses import dataclass
 from typing import Any
 
-from pydantic import BaseModel, ConfigDict
+from pydantic import BaseModel, ConfigDict, field_validator
 from ray import serve
 from ray.serve import Application, Deployment
 
@@ -36,6 +36,7 @@ from coe.serving.router import BoundRouter, Router
 from coe.serving.router_config import LiveConfig, RouterSettings, item_format
 from coe.serving.scaling_policy import ROUTER, member_options, router_options
 from coe.serving.serve_models import longest_call_s, longest_slo_s
+from coe.storage.migrations import migrate
 from coe.types import Access, Audits, LedgerLimits, Offer, Placement, Plan, Scaling, Tracing
 from coe.types.clients import ClientSettings
 
@@ -90,6 +91,11 @@ class CascadeArgs(BaseModel):
     """The settings for clients of OpenAI's and Hugging Face's APIs."""
     machines: tuple[Offer, ...] = ()
     """The project's instance types that the plan does not use, so that their nodes are not mistaken for the plan's."""
+
+    @field_validator("plan", mode="before")
+    @classmethod
+    def _migrate_plan(cls, plan: object) -> object:
+        return migrate(plan, "serve.yaml") if isinstance(plan, dict) else plan
 
     @property
     def router_limit(self) -> int:

@@ -13,6 +13,7 @@ import math
 import warnings
 from collections.abc import Iterable, Mapping, Sequence
 from dataclasses import asdict
+from functools import partial
 from typing import TYPE_CHECKING, Any
 
 from ray.serve.autoscaling_policy import replica_queue_length_autoscaling_policy
@@ -25,12 +26,16 @@ from coe.router.scaling import Bounds, ReplicaPolicy, Sizing, replica_bounds, re
 from coe.serving.fleet_state import Observation, decide_in_fleet
 from coe.serving.reported_work import NO_SHORTAGE, OBTAINABLE, store_work, stored_work
 from coe.serving.takeover import Progress, takeover_of
+from coe.storage.moved_modules import renamed
 from coe.utils.capabilities import needs_autoscaling_for_stats
 
 if TYPE_CHECKING:
     from ray.serve.config import AutoscalingContext
 
     from coe.types import Placement, Plan, Scaling
+else:
+    __getattr__ = partial(renamed, __name__)
+
 ROUTER = balancing.ROUTER
 
 MODEL_WORK = "coe_full_batch_s:"
@@ -134,18 +139,6 @@ def _held_replicas(context: AutoscalingContext) -> int | None:
     fleet_json = context.config.policy.policy_kwargs["takeover"]
     is_new = "is_taking_over" not in context.policy_state
     return takeover_of(application, name, fleet_json, now_s, is_new=is_new).decide(now_s, name, progress)
-
-
-def reach(
-    contexts: dict[Any, AutoscalingContext],
-) -> tuple[dict[Any, int], dict[Any, dict[str, Any]]]:
-    """Decide for a whole application. The `serve.yaml` files of release 0.4.0 and earlier name this policy."""
-    replicas = {}
-    states = {}
-    for deployment, context in contexts.items():
-        policy = routers if context.deployment_name == ROUTER else models
-        replicas[deployment], states[deployment] = policy(context)
-    return replicas, states
 
 
 def rate(sums: Iterable[Sequence[Any]], min_span_s: float = 0.0) -> float | None:

@@ -1,12 +1,16 @@
 """The options of a model's deployment that decide where its replicas run, and when they restart."""
 
+from pathlib import Path
+
 import pytest
+import yaml
 
 from benchmarks.service.disturbances.virtual import with_workload
 from coe.cluster.nodes import HEAD, AnyNode, Matching
 from coe.serving import app
 from coe.serving.app import CascadeArgs, build
-from coe.types import Scaling
+from coe.storage import files
+from coe.types import Plan, Scaling
 from coe.types.pool import Column
 from tests.serving.test_hosted import planned
 
@@ -97,3 +101,10 @@ def test_deployments_get_a_logging_configuration_only_if_one_is_given(logging):
     router = app.application_on(CascadeArgs(plan=planned()), AnyNode(), logging)._bound_deployment
 
     assert (router.logging_config or {}).get("log_level") == (logging and "ERROR")
+
+
+def test_the_plan_in_a_stored_serve_config_is_migrated():
+    stored = Path(__file__).parents[1] / "stored/0.1.0"
+    (application,) = yaml.safe_load((stored / "serve.yaml").read_text())["applications"]
+
+    assert CascadeArgs.model_validate(application["args"]).plan == files.read(stored / "plan.yaml", Plan)

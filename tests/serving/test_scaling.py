@@ -236,7 +236,7 @@ def test_replicas_stay_while_no_router_reports():
     assert Controller(aws_plan(), AT_ONCE, replicas=3).decide(0.0, {}) == 3
 
 
-def test_the_application_policy_in_files_of_earlier_releases_still_works():
+def test_the_application_policy_in_a_stored_serve_yaml_scales_the_models():
     plan = aws_plan()
     controller = Controller(plan, AT_ONCE)
     pickled = AutoscalingPolicy(policy_function="coe.serving.scaling_policy:reach").get_serialized_policy_def()

@@ -9,6 +9,7 @@ from coe.errors import InvalidInput, Problem
 from coe.ledger.part import PLAN
 from coe.project.folder import ProjectFolder
 from coe.project.on_cluster import PAST
+from coe.storage.migrations.ledgers import plans_beside
 
 
 def find_plan_file(project: ProjectFolder, ledger_folder: Path, fingerprint: str) -> Path:
@@ -16,6 +17,10 @@ def find_plan_file(project: ProjectFolder, ledger_folder: Path, fingerprint: str
     likely = [project.cache.path(f"{PAST}/{fingerprint}.yaml"), ledger_folder / (fingerprint + PLAN)]
     for path in chain(likely, ledger_folder.rglob(fingerprint + PLAN)):
         if path.exists():
+            return path
+
+    for path, plan in plans_beside(ledger_folder):
+        if plan.fingerprint() == fingerprint:
             return path
 
     rule = f"has a ledger for plan {fingerprint[:12]}, but that plan is missing, so its cost cannot be computed"
