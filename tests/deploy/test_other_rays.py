@@ -95,7 +95,7 @@ def test_the_doctor_names_the_versions_that_bring_more(install, ray, versions):
 
 
 def test_slower_paths_are_planned_with_more_routers(install, tmp_path):
-    folder = write_gpu_project(tmp_path / "shop")
+    folder = write_gpu_project(tmp_path / "shop", machines=["aws/g4dn.xlarge"])
 
     def routers(*versions):
         install(*versions)

@@ -310,6 +310,15 @@ spec:
                 ephemeral-storage: 8Gi
               limits:
                 memory: 14162Mi
+            securityContext:
+              runAsNonRoot: true
+              runAsUser: 1000
+              allowPrivilegeEscalation: false
+              capabilities:
+                drop:
+                - ALL
+              seccompProfile:
+                type: RuntimeDefault
             volumeMounts:
             - name: tokens
               mountPath: /home/ray/access
@@ -385,6 +394,15 @@ spec:
               limits:
                 memory: 14162Mi
                 nvidia.com/gpu: '1'
+            securityContext:
+              runAsNonRoot: true
+              runAsUser: 1000
+              allowPrivilegeEscalation: false
+              capabilities:
+                drop:
+                - ALL
+              seccompProfile:
+                type: RuntimeDefault
             volumeMounts:
             - name: tokens
               mountPath: /home/ray/access
@@ -463,6 +481,15 @@ spec:
               limits:
                 memory: 14162Mi
                 nvidia.com/gpu: '1'
+            securityContext:
+              runAsNonRoot: true
+              runAsUser: 1000
+              allowPrivilegeEscalation: false
+              capabilities:
+                drop:
+                - ALL
+              seccompProfile:
+                type: RuntimeDefault
             volumeMounts:
             - name: tokens
               mountPath: /home/ray/access

@@ -311,6 +311,15 @@ spec:
                 ephemeral-storage: 8Gi
               limits:
                 memory: 13130Mi
+            securityContext:
+              runAsNonRoot: true
+              runAsUser: 1000
+              allowPrivilegeEscalation: false
+              capabilities:
+                drop:
+                - ALL
+              seccompProfile:
+                type: RuntimeDefault
             volumeMounts:
             - name: tokens
               mountPath: /home/ray/access
@@ -384,6 +393,15 @@ spec:
               limits:
                 memory: 13130Mi
                 nvidia.com/gpu: '1'
+            securityContext:
+              runAsNonRoot: true
+              runAsUser: 1000
+              allowPrivilegeEscalation: false
+              capabilities:
+                drop:
+                - ALL
+              seccompProfile:
+                type: RuntimeDefault
             volumeMounts:
             - name: tokens
               mountPath: /home/ray/access
@@ -464,6 +482,15 @@ spec:
               limits:
                 memory: 77427Mi
                 nvidia.com/gpu: '1'
+            securityContext:
+              runAsNonRoot: true
+              runAsUser: 1000
+              allowPrivilegeEscalation: false
+              capabilities:
+                drop:
+                - ALL
+              seccompProfile:
+                type: RuntimeDefault
             volumeMounts:
             - name: tokens
               mountPath: /home/ray/access
