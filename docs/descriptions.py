@@ -66,15 +66,14 @@ MODEL_KEYS = {
     "system": "The system prompt.",
     "chat_template_kwargs": "Variables of a language model's chat template.",
     "reply_start": "A text that a language model's reply is made to start with, before the word of its class.",
-    "decoding": "`greedy` reads only the tokens that tell a language model's classes apart. `likelihood` ranks the "
-    "class words, whether or not the model would write one.",
+    "decoding": "`greedy` (default) reads only the tokens that tell a language model's classes apart. "
+    "`likelihood` ranks the class words, whether or not the model would write one.",
     "max_tokens": "The maximum number of tokens in a reply.",
     "temperature": "0 by default; `null` omits the field.",
     "set": "Further request fields, sent as given.",
     "drop": "Request fields to omit.",
-    "extract": "How to find the answer in a reply: [`label`](expensive-models.md#how-a-reply-is-read) (the default "
-    "with `classes`, `serve` or a log), `choice` (the default otherwise), `mention`, `whole`, `letter`, `number`, "
-    "`boxed`, or "
+    "extract": "How to find the answer in a reply: [`label`](expensive-models.md#how-a-reply-is-read) (default), "
+    "`choice` (the default with `normalise` or `letters`), `mention`, `whole`, `letter`, `number`, `boxed`, or "
     "`package.module:function`.",
     "pattern": "Instead of `extract`: a regular expression with one group. Its last match is the answer.",
     "normalise": "Applied to answers and class names before they are compared: `none` (default), `number`, `words`, or "

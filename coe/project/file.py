@@ -207,12 +207,6 @@ class ServiceSettings(FrozenModel):
     """Deploy up to 32 rows of the data with each local model, and alert if a new replica's outputs differ from the
     certified ones. Synthetic inputs replace the rows if `.coeignore` names the data.
     """
-    strict_uploads: ClassVar[bool] = True
-    strict_target: ClassVar[bool] = True
-    strict_rounds: ClassVar[bool] = True
-    cancellable_updates: ClassVar[bool] = True
-    shared_pin: ClassVar[bool] = True
-
     host: str = "127.0.0.1"
     """Address to listen on. `0.0.0.0` requires tokens, and is the default for a cluster with several routers."""
     port: Annotated[int, Field(ge=1, le=65535)] = 8000
@@ -447,20 +441,6 @@ class ProjectFile(FrozenModel):
         service = self.service
         is_host_restricted = "host" in service.model_fields_set and service.host != "0.0.0.0"
         return not service.access.is_local and not is_host_restricted
-
-    @property
-    def extra_routers(self) -> bool:
-        """See `allows_extra_routers`."""
-        return self.allows_extra_routers
-
-    @property
-    def has_strict_target(self) -> bool:
-        """Whether a change must identify its service. No gateway had several before that key, so all of them must."""
-        return self.service.strict_target or bool(self.routes)
-
-    def has_table_value(self, _key: str) -> bool:
-        """Return True."""
-        return True
 
     @property
     def trains_students(self) -> bool:

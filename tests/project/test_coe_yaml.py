@@ -33,7 +33,7 @@ def test_short_forms_say_what_long_ones_say(tmp_path: Path) -> None:
     )
     assert read_project(written(tmp_path, long)) == short
     assert short.promise is not None
-    workload = short.promise.workload("large")
+    workload = short.promise.workload("large", short.promise.load)
     assert (workload.rate_per_s, workload.latency_s, workload.latency_quantile) == (150, 0.2, 0.99)
     assert (workload.reference, workload.max_accuracy_loss, workload.delta) == ("large", 0.01, 0.05)
 
