@@ -55,7 +55,7 @@ def test_class_with_too_few_rows_gets_a_hint_to_add_more(tmp_path: Path) -> None
     (tmp_path / "rare.py").write_text(MODELS)
     (tmp_path / "coe.yaml").write_text(YAML)
     check = coe.open(tmp_path).check()
-    assert check.plan.cascade.members == ("never",)
+    assert check.plan.cascade.unmonitored.members == ("never",)
     assert (
         "0% (0) for never, 100% (1) for large; with so few rows this may be noise, so add rows of this class."
         in str(check)

@@ -61,5 +61,6 @@ def test_floor_absorbs_the_burst_after_a_dip_unless_the_user_set_one(tmp_path):
     assert max(month.headroom.late, month.single_headroom.late) <= 0.01
     assert replica_bounds(plan, plan.placements[-1], month.scaling).minimum > 1
 
-    plan = open_project(tmp_path, "load.csv", service={"scaling": {"min_replicas": 2}}).plan()
-    assert {placement.min_replicas for placement in plan.placements} == {2}
+    # A plain `min_replicas: 1` repeats the default, and so counts as unset.
+    plan = open_project(tmp_path, "load.csv", service={"scaling": {"min_replicas": {"large": 1}}}).plan()
+    assert {placement.min_replicas for placement in plan.placements} == {1}

@@ -43,7 +43,8 @@ def test_cheap_model_is_planned_if_it_is_as_accurate(folder: Path) -> None:
         (folder / "coe.yaml").write_text(FILE.replace("URL", f"{url}/v1"))
         plan = coe.open(folder, go_on=lambda text: not told.append(text)).plan()
     assert "requests to gpt-4o-mini, about $" in told[0]
-    assert [p.api for p in plan.placements] == ["gpt-4o-mini"]
+    assert [p.api for p in plan.placements] == ["gpt-4o-mini", "gpt-4o"]
+    assert plan.cascade.has_audit_tier
     assert plan.api("gpt-4o-mini").usd_per_million_prompt_tokens == 0.15
     assert len(told) == 2, "once for the answers, once for their times"
 

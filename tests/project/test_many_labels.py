@@ -61,6 +61,7 @@ def tagged(count, seed=0):
 
 
 def project(folder, guarantee, more="", count=1000):
+    """Return a project without limits on recall, which the planted mistakes would break for labels of 20 rows."""
     tags = tagged(count)
     pd.DataFrame(tags[:, :9]).add_prefix("x").assign(labels=names(tags[:, 9:])).to_csv(folder / "rows.csv", index=False)
     (folder / "tag_models.py").write_text(MODELS)
@@ -68,7 +69,7 @@ def project(folder, guarantee, more="", count=1000):
         'models: {small: "tag_models:small", other: "tag_models:other", large: "tag_models:large"}\n'
         "timings: {small: {core: {1: 1 ms}}, other: {core: {1: 1 ms}}, large: {core: {1: 100 ms}}}\n"
         "data: {file: rows.csv, sample: traffic}\nmulti_label: true\nmachines: [aws/c7i.large]\n"
-        f"promise: {{{guarantee}, p99: 5 s, load: 100/s}}\n{more}"
+        f"promise: {{{guarantee}, each_class: null, p99: 5 s, load: 100/s}}\n{more}"
     )
     return coe.open(folder)
 

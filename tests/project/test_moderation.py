@@ -55,6 +55,15 @@ def test_check_names_what_flags_and_its_remedies_work(tmp_path: Path) -> None:
     assert "OpenAI" not in after
 
 
+@pytest.mark.parametrize(("monitoring", "is_warned"), [("audits", False), ("shadow", True)])
+def test_a_single_model_may_guess_only_in_shadow_mode(tmp_path: Path, monitoring: str, is_warned: bool) -> None:
+    single = CASCADE.replace("[{ask: [small], answer_if: confidence >= 0.9}, large]", "[small]")
+    check = open_project(tmp_path, f"{single}monitoring: {monitoring}").check()
+
+    assert check.plan.cascade.has_audit_tier
+    assert ("moderation_may_degrade" in {note.code for note in check.all_notes}) == is_warned
+
+
 @pytest.mark.parametrize(("written", "served"), [("{toxic: [hate, other]}", {"toxic": ("hate", "other")}), ("{}", {})])
 def test_the_map_reaches_the_service_and_changes_no_plan(tmp_path: Path, written: str, served: Any) -> None:
     plan = open_project(tmp_path, CASCADE).plan()

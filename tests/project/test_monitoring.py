@@ -232,11 +232,13 @@ def test_an_audit_tier_that_scales_to_zero_is_not_called_monitoring(tmp_path: Pa
     assert "alerts in about 30 min" in monitoring_with("{small: 0, large: 1}")
 
 
-def test_check_says_that_the_best_model_alone_has_no_audits(tmp_path: Path) -> None:
+def test_check_says_that_the_best_model_alone_has_no_audits_if_they_were_requested(tmp_path: Path) -> None:
     open_project(tmp_path, "")
     settings = SETTINGS.replace("of large", "of best").replace("load: 100/s", "load: 1/s")
-    (tmp_path / "coe.yaml").write_text(f"{settings}monitoring: audits\n")
+    (tmp_path / "coe.yaml").write_text(settings)
+    assert "No audits" not in str(coe.open(tmp_path).check())
 
+    (tmp_path / "coe.yaml").write_text(f"{settings}service: {{audits: {{share: 0.01}}}}\n")
     assert "No audits: large is the most accurate model" in str(coe.open(tmp_path).check())
 
 

@@ -116,7 +116,8 @@ def test_audits_count_the_recall_of_each_label(tmp_path: Path, mode: str, hidden
 
 
 def test_late_labels_are_sets_and_recertify_keeps_the_order_of_the_outputs(tmp_path: Path) -> None:
-    project = write_project(tmp_path, "accuracy: within 5% of large", "service: {ledger: {input_rows: 2000}}\n")
+    guarantee = "accuracy: within 5% of large, each_class: null"  # limits on recall would need more live queries
+    project = write_project(tmp_path, guarantee, "service: {ledger: {input_rows: 2000}}\n")
     traffic = logits(1500, seed=1)
     truth = sets_of(traffic[:, 12:])
     service = start(project)

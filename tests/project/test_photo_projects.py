@@ -65,7 +65,7 @@ def test_the_preprocessing_changes_the_fingerprint_but_not_the_splits():
     fast = open_project(entry)
 
     assert standard.pool.is_picture
-    assert "preprocessing" not in standard.pool.model_dump_json()
+    assert '"preprocessing"' not in standard.pool.model_dump_json()
     assert fingerprint(fast.pool.members[0], Path()) != fingerprint(standard.pool.members[0], Path())
     assert np.array_equal(fast.predictions().splits, before.splits)
     assert np.array_equal(fast.predictions().answers[:, 0], before.labels)

@@ -71,7 +71,7 @@ def fresh_recall_loss(cascade, shift=0.0):
 
 @pytest.mark.parametrize("promise", ["accuracy: within 3% of large", "differs: at most 5% from large"])
 def test_the_loss_follows_the_saving_and_its_remedy_limits_it(tmp_path, promise):
-    opened = project(tmp_path, promise)
+    opened = project(tmp_path, f"{promise}, each_class: null")
     check = opened.check()
     sample = opened.predictions().split("certification")
     is_missed = coe.route(check.plan.cascade, sample).answer[sample.labels == 0] != 0
@@ -99,7 +99,7 @@ def test_recall_is_compared_with_the_expensive_model_if_a_weak_one_is_the_most_a
 
 
 def test_balanced_classes_get_no_warning_and_no_limit(tmp_path):
-    check = project(tmp_path, "accuracy: within 20% of large, each_class: auto", rows=payments(share=0.5)).check()
+    check = project(tmp_path, "accuracy: within 20% of large", rows=payments(share=0.5)).check()
 
     assert fresh_recall_loss(check.plan.cascade) > 0.1
     assert not check.recall_losses
@@ -109,7 +109,7 @@ def test_balanced_classes_get_no_warning_and_no_limit(tmp_path):
 
 @pytest.mark.parametrize(("count", "limits"), [(8000, {"fraud": 0.05}), (3000, {"fraud": 0.1}), (400, None)])
 def test_automatic_limits_follow_the_rows(tmp_path, count, limits):
-    plan = project(tmp_path, "differs: at most 8% from large, each_class: auto", rows=payments(count)).plan()
+    plan = project(tmp_path, "differs: at most 8% from large", rows=payments(count)).plan()
 
     assert plan.workload.max_class_loss == limits
     assert "small" in plan.cascade.members
@@ -133,7 +133,7 @@ def test_search_and_certify_state_the_loss_and_accept_numeric_classes():
 def test_a_scored_table_gets_the_warning(tmp_path, options):
     rows = payments(share=0.15)
     rows.loc[::3, "small"] = -9  # confidently blind to a third of the fraud
-    project(tmp_path, "differs: at most 8% from large", rows=rows)
+    project(tmp_path, "differs: at most 8% from large, each_class: null", rows=rows)
     settings = tmp_path / "coe.yaml"
     settings.write_text(settings.read_text().replace(":large", ":slow"))
 

@@ -128,7 +128,7 @@ def _is_notable(counts: ClassFound, classes: Sequence[ClassFound], workload: Wor
 
 def _recall_comparison(plan: Plan, counts: ClassFound) -> str:
     """Format the plan's recall and its number of correct rows, followed by the reference model's."""
-    models = plan.cascade.members
+    models = plan.cascade.unmonitored.members
     reference = plan.workload.reference
     name = models[0] if len(models) == 1 else "the cascade"
 

@@ -69,7 +69,9 @@ def client_notes(file: ProjectFile, plan: Plan) -> Iterator[Note]:
     if file.moderation is None and not all(flagging.values()):
         yield Note("moderation_unmapped", _missing_map_warning(flagging))
 
-    may_degrade = len(plan.cascade.members) > 1 and "degraded" not in file.service.model_fields_set
+    # A model that only audits can fail without any effect on the answers.
+    answering = plan.cascade if plan.cascade.shadow_of else plan.cascade.unmonitored
+    may_degrade = len(answering.members) > 1 and "degraded" not in file.service.model_fields_set
     if may_degrade and (pool.is_text or pool.is_picture):
         text = (
             "If a model is down, clients of Hugging Face's and OpenAI's APIs cannot see that an answer is a guess. To "
