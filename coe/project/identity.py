@@ -292,10 +292,10 @@ def _undecided(candidates: Mapping[str, Served], first: str, intent: Intent) -> 
 
 
 def _warn_of_guess(application: str, intent: Intent) -> None:
-    """Warn that an application is taken for an earlier version of the project, although it could be another one."""
+    """Warn that an application is taken for a previous version of the project, although it could be another one."""
     log.warning(
         "this project has no `name`, and none of its own models runs in the application %s. That application counts "
-        "as an earlier version, because it has the folder's name. If it is another project, undo this with `%s`, and "
+        "as a previous version, because it has the folder's name. If it is another project, undo this with `%s`, and "
         "give this one a `name` in coe.yaml.",
         application,
         Command("up", "--rollback", "--name", application, "--address", intent.address or head_node.address()),

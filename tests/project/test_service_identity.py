@@ -138,9 +138,11 @@ def test_with_two_clusters_a_plain_command_takes_the_latest_deployment_and_warns
     first = dict(cluster.running)
 
     assert coe.open(shop).up(rollback=True).address == SECOND
-    assert [coe.open(shop).down() for _ in range(2)] == [True, False]
-    assert cluster.clusters == {ADDRESS: first, SECOND: {}}
+    assert coe.open(shop).down()
     assert f"coe down --address {ADDRESS}" in caplog.text
+
+    assert attempt(shop, "down").exit_code == 2
+    assert cluster.clusters == {ADDRESS: first, SECOND: {}}
 
 
 def test_on_a_node_of_the_other_cluster_down_stops_nothing(shop, cluster, monkeypatch):
