@@ -232,9 +232,6 @@ FEATURES: dict[str, Feature] = {
     "answers": answers,
 }
 
-OLD_NAMES = {"said": "answers"}
-"""Name in a gate file of an earlier version -> name of the feature."""
-
 SUMMARY = ("max_prob", "margin", "log_odds", "entropy", "disagreement", "lowest", "vote_share")
 """A few columns for any number of classes; the default where members give probabilities."""
 

@@ -29,8 +29,9 @@ from pydantic import ValidationError
 
 from coe.cascade.rules import Rule, Scored, score, vote
 from coe.errors import InvalidInput, Problem, Stale, Unavailable
-from coe.methods.gate_features import OLD_NAMES, matrix
+from coe.methods.gate_features import matrix
 from coe.storage.files import dotted, write_atomically
+from coe.storage.migrations import migrate
 from coe.types import MISSING_VOTE, FloatArray, FrozenModel
 from coe.types.tables import Outputs
 
@@ -219,7 +220,7 @@ def _parsed(content: bytes, where: str) -> Gate:
     except Exception as error:  # safetensors' errors can only be imported where it is installed
         raise InvalidInput(Problem(f"gate {where}", "is not a safetensors file", str(error))) from None
     try:
-        about = _About.model_validate_json(text, strict=True)
+        about = _About.model_validate_json(_migrated(text, where), strict=True)
     except ValidationError as error:
         first = error.errors()[0]
         found = f"{dotted(first['loc'])}: {first['msg']}" if first["loc"] else first["msg"]
@@ -230,11 +231,19 @@ def _parsed(content: bytes, where: str) -> Gate:
             scale=tensors["scale"],
             layers=tuple(_layers(tensors)),
             where=f"gate {where}",
-            features=tuple(OLD_NAMES.get(name, name) for name in about.features),
-            **about.model_dump(exclude={"kind", "version", "features"}),
+            **about.model_dump(exclude={"kind", "version"}),
         )
     except (KeyError, ValueError) as error:
         raise InvalidInput(Problem(f"gate {where}", "is not a complete gate", str(error))) from None
+
+
+def _migrated(header: str, where: str) -> str:
+    """Return a JSON header in its current form. One that is no JSON object is left for validation to report."""
+    try:
+        data = json.loads(header)
+    except ValueError:
+        return header
+    return json.dumps(migrate(data, where)) if isinstance(data, dict) else header
 
 
 def _layers(tensors: dict[str, Any]) -> Iterator[Layer]:
