@@ -39,7 +39,7 @@ def test_init_writes_a_short_file_with_a_name(tmp_path, options, folder, name):
     assert len((tmp_path / folder / "coe.yaml").read_text().splitlines()) < SCREEN_LINES
 
 
-def test_a_script_can_append_the_keys_that_earlier_starters_lacked(tmp_path):
+def test_a_script_can_append_keys_to_the_starter(tmp_path):
     assert run(["init", str(tmp_path)]) == 0
     with (tmp_path / "coe.yaml").open("a") as file:
         file.write("name: shop\nservice: {port: 8001}\ncascade: [first, large]\n")

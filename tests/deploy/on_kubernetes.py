@@ -48,7 +48,7 @@ def kubectl(tmp_path_factory):
 def write(folder, plan=None, scaling=None, setup=SETUP, **settings):
     plan = plan or aws_plan()
     config = serve_config(plan, ledger_dir="~/.coe/ledger", access=Access(tokens=TOKENS_THERE), scaling=scaling)
-    setup = replace(setup, kubernetes=KubernetesSettings(**{"restricted": True, **settings}))
+    setup = replace(setup, kubernetes=KubernetesSettings(**settings))
     write_folder(plan, config, folder, setup, clients=BearerTokens(tokens=()))
     return folder
 
@@ -146,8 +146,8 @@ def test_an_unknown_field_is_rejected(kubectl, tmp_path):
     assert "unknown field" in kubectl("apply", "-k", tmp_path, "--dry-run=server", check=False).stderr
 
 
-@pytest.mark.parametrize("restricted", [None, True])
-def test_an_image_of_the_user_is_restricted_only_on_request(kubectl, tmp_path, restricted):
+@pytest.mark.parametrize("restricted", [False, True])
+def test_an_image_of_the_user_follows_the_key_restricted(kubectl, tmp_path, restricted):
     namespace = f"own-image-{restricted}".lower()
     folder = write(tmp_path, setup=replace(SETUP, built_image="registry.example.com/shop"), restricted=restricted)
 
