@@ -347,9 +347,7 @@ def plan(
     ] = None,
     what_if: Annotated[
         list[str] | None,
-        typer.Option(
-            "--what-if", metavar="KEY=VALUE ...", help="Compare with a different load, SLO or price."
-        ),
+        typer.Option("--what-if", metavar="KEY=VALUE ...", help="Compare with a different load, SLO or price."),
     ] = None,
     against: Annotated[
         Path | None, typer.Option("--against", metavar="PLAN", help="Compare with an earlier plan (.coe/plan.yaml).")

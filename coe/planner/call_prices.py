@@ -143,7 +143,7 @@ def _missing_api_prices(names: Sequence[str], pool: Pool | None, profiles: Profi
 
         if name not in members:
             rule = f"has a profile on {HOSTED}, so it is a hosted model, but its API model name is unknown"
-            remedy = "pass the pool file with --pool, or the costs per call with --costs"
+            remedy = "add the model to the pool"
             yield Problem(f"profiles: {name}", rule, remedy=remedy)
         elif members[name].traits.is_api:
             rule = f"has no price, but the hosted model '{name}' needs one"

@@ -140,7 +140,7 @@ def validate_certificates(cascades: Sequence[Cascade], table: PredictionTable, w
             f"to choose among {len(cascades)} cascades, the deltas of their certificates must sum to at most "
             f"{workload.delta:g} (Bonferroni correction)"
         )
-        remedy = f"calibrate each with --delta {workload.delta / len(cascades):g}"
+        remedy = f"search for each with delta={workload.delta / len(cascades):g}"
         problems.append(Problem("certificates", rule, f"{total_delta:g}", remedy))
 
     if problems:

@@ -73,7 +73,7 @@ def test_without_tokens_the_workloads_lengths_count_and_a_price_per_call_needs_n
 
 
 def test_a_hosted_member_that_nobody_prices_is_refused_with_file_key_and_remedy() -> None:
-    with pytest.raises(InvalidInput, match=r"profiles: large: has a profile on API.*pass the pool file with --pool"):
+    with pytest.raises(InvalidInput, match=r"profiles: large: has a profile on API.*add the model to the pool"):
         call_prices(table(), None, profiles(), prices(), None, 4.0)
     other = PRICE.model_copy(update={"model": "other-1"})
     with pytest.raises(InvalidInput, match=r"my.yaml: apis: big-1: has no price.*add it to my.yaml under apis"):

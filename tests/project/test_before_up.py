@@ -85,7 +85,7 @@ def test_the_projects_own_service_keeps_its_port(tmp_path: Path, taken: int, mon
 def write_unmonitored_starter(folder: Path) -> None:
     """Write the starter without audits, which cannot be sized for a substituted plan of other models."""
     write_quick_starter(folder)
-    changed(folder, ("defaults: 2", ""), ("monitoring: audits", ""))
+    changed(folder, ("monitoring: audits", "monitoring: null"))
 
 
 def changed(folder: Path, *changes: tuple[str, str]) -> coe.Project:

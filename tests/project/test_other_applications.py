@@ -179,14 +179,11 @@ def test_a_gateway_is_known_by_its_folder_or_name(tmp_path: Path, monkeypatch: p
     entry = serve_entry(gateway_config(first), "coe")
     live = entry["deployments"][0]["user_config"]
     environment = {"runtime_env": {"env_vars": {FOLDER_ENV: str(tmp_path / "first"), RELEASE_ENV: "0.3.0"}}}
-    now, before = (
-        {"gateway": {"deployment_config": {"user_config": live, "ray_actor_options": options}}}
-        for options in (environment, {})
-    )
-    for details in ({**stranger("/"), "deployments": now}, {**from_file(entry), "deployments": before}):
-        serving(monkeypatch, coe=details)
-        assert place(first) == "coe"
-        assert "the project first" in place(second)
+    deployments = {"gateway": {"deployment_config": {"user_config": live, "ray_actor_options": environment}}}
+    serving(monkeypatch, coe={**stranger("/"), "deployments": deployments})
+    assert place(first) == "coe"
+    assert "the project first" in place(second)
+
     state = RunningService(url="u", address="a:1", where="gateway", owns_cluster=False)
     first.cache.folder.mkdir()
     files.write(first.cache.path(STATE), state)

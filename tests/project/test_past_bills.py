@@ -19,7 +19,7 @@ from coe.project.classifiers import bills
 from coe.project.classifiers.bills import past_bills
 from coe.project.classifiers.serve import bench
 from coe.project.file import ServiceSettings
-from coe.project.on_cluster import LEDGER, remember
+from coe.project.on_cluster import LEDGER, SERVED, remember
 from coe.report.types import Report
 from coe.report.views.text import render_history
 from coe.types import Plan
@@ -116,6 +116,7 @@ def test_total_never_silently_omits_a_bill(tmp_path: Path) -> None:
     answered(project, case.plan(), "monday")
     (lost,) = project.cache.path("served").glob("*.yaml")
     lost.unlink()
+    project.cache.path(SERVED).unlink()
     with pytest.raises(InvalidInput, match="that plan is missing, so its cost cannot be computed"):
         past_bills(project)
 

@@ -88,7 +88,9 @@ def test_the_remedy_for_the_first_table_gives_its_values_when_copied(write, proj
 
 
 def test_a_route_keeps_the_earlier_name_of_watch_only(write):
-    settings = read_settings(write(GATEWAY | {"routes": {"chat": {"confirm": True, "tasks": {"tag": {"confirm": False}}}}}))
+    settings = read_settings(
+        write(GATEWAY | {"routes": {"chat": {"confirm": True, "tasks": {"tag": {"confirm": False}}}}})
+    )
 
     assert settings.routes == {"chat": {"watch_only": True, "tasks": {"tag": {"watch_only": False}}}}
 

@@ -10,7 +10,7 @@ import coe
 def test_routers_are_planned_with_the_time_that_a_project_has_measured(tmp_path: Path) -> None:
     text = """
 models: {small: "models:small", large: "models:large"}
-promise: {accuracy: within 1% of large, p99: 200 ms, load: 1000/s}
+promise: {accuracy: within 1% of large, each_class: null, p99: 200 ms, load: 1000/s}
 """
     (tmp_path / "coe.yaml").write_text(text)
     assert coe.open(tmp_path).workload().router_s_per_query is None

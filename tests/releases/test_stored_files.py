@@ -14,8 +14,7 @@ import yaml
 import coe
 from coe.cost.estimate import CoreTimes
 from coe.errors import InvalidInput
-from coe.ledger import read_ledger
-from coe.ledger.reading import plans_in
+from coe.ledger import LedgerReader, plans_in, read_ledger
 from coe.project.classifiers import bills
 from coe.project.gateway import bills as gateway_bills
 from coe.report.summarise import summarise
@@ -44,11 +43,11 @@ def opened(name: str, tmp_path: Path) -> coe.Project:
 
 
 def ours() -> list[Path]:
-    """The stored files that say their kind, and predictions."""
+    """The stored files that say their kind, and predictions. A report is output, which other tests compute again."""
     found = [p for p in STORED.rglob("*.npz") if p.name == "predictions.npz"]
     for path in (p for p in STORED.rglob("*") if p.suffix in (".yaml", ".json")):
         data = yaml.safe_load(path.read_text())
-        if isinstance(data, dict) and data.get("kind") in (KINDS | LAZY_KINDS):
+        if isinstance(data, dict) and data.get("kind") in (KINDS | LAZY_KINDS).keys() - {"report"}:
             found.append(path)
     return sorted(found)
 

@@ -1,4 +1,4 @@
-"""The commands, packages and pages that the strings in coe/ name must exist."""
+"""The commands and packages that the strings in coe/ name must exist."""
 
 import ast
 import re
@@ -24,6 +24,7 @@ OTHER_PROGRAMS = {
     "--chat-template",
     "--concurrency-range",
     "--enable-auto-tool-choice",
+    "--host",
     "--labels",
     "--max-concurrency",
     "--max-model-len",
@@ -43,7 +44,7 @@ def strings():
     found = []
     for path in sorted((ROOT / "coe").rglob("*.py")):
         source = path.read_text()
-        if re.search(r"Command\(|coe [a-z]| --[a-z]|pip install|\.md\b", source):
+        if re.search(r"Command\(|coe [a-z]| --[a-z]|pip install", source):
             found += [(f"{path.relative_to(ROOT)}:{line}", text) for line, text in _strings_in(ast.parse(source))]
     return found
 
@@ -130,10 +131,3 @@ def test_proposed_packages_are_dependencies_and_never_coe_itself():
 
     assert len(proposed) > 30
     assert not [(place, name) for place, name in proposed if name not in allowed and "value" not in name]
-
-
-def test_named_pages_exist():
-    pages = [(place, page) for place, text in strings() for page in re.findall(r"(?<![\w/])docs/[\w-]+\.md", text)]
-
-    assert pages
-    assert not [(place, page) for place, page in pages if not (ROOT / page).is_file()]

@@ -29,31 +29,9 @@ def test_true_is_the_short_form_of_the_default_settings():
     assert project(False).service.scaling is None
 
 
-@pytest.mark.parametrize(
-    ("load", "scaling", "ceiling"),
-    [
-        ("10/s", {"policy": "reach", "min_replicas": 2}, 100),
-        ("10/s", {"downscale_delay_s": 600}, 100),
-        ("10/s", {"min_replicas": {"large": 200}}, None),
-        ("10/s", {"min_replicas": 0}, None),
-        ("10/s", {"min_replicas": {"large": 2}}, None),
-        ("10/s", {"peak_window_s": 60}, None),
-        ("10/s", {"max_replicas": None}, None),
-        ({"mean": "5/s", "peak": "10/s"}, {}, None),
-        ({"mean": "5/s", "peak": "10/s"}, {"max_replicas": 7}, 7),
-    ],
-)
-def test_only_projects_that_0_4_accepted_keep_its_default_ceiling(load, scaling, ceiling):
-    settings = {"models": {"large": "large.onnx"}, "promise": {"p99": "1 s", "load": load}}
-
-    file = ProjectFile.model_validate(settings | {"service": {"scaling": scaling}})
-
-    assert file.service.scaling.max_replicas == ceiling
-
-
-def test_the_old_default_ceiling_rents_no_nodes_beyond_the_plan():
+def test_a_ceiling_above_the_plan_rents_no_nodes_without_rent_beyond_plan():
     plan = aws_plan()
-    scaling = Scaling.model_validate(project({}).service.scaling.model_dump())
+    scaling = Scaling(max_replicas=100, rent_beyond_plan=False)
 
     assert replica_bounds(plan, plan.placements[-1], scaling).maximum == 100
     assert node_groups(plan, scaling=scaling) == node_groups(plan, scaling=Scaling())

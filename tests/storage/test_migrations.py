@@ -46,13 +46,15 @@ def test_a_malformed_file_is_reported_instead_of_migrated(tmp_path, text):
         coe.read(tmp_path / "file.yaml")
 
 
-def test_a_profile_whose_source_names_the_planning_machine_is_timed_locally():
-    path = STORED / "0.4.0" / "profiles.yaml"
-    assert "timed_on" not in path.read_text()
+def test_a_profile_whose_source_names_the_planning_machine_is_timed_locally(tmp_path):
+    stored = yaml.safe_load((STORED / "0.4.0" / "profiles.yaml").read_text())
+    for profile in stored["profiles"]:
+        profile.update(origin="measured", error_factor=None)
+    (tmp_path / "profiles.yaml").write_text(yaml.safe_dump(stored))
 
-    timed_on = {(profile.origin, profile.timed_on) for profile in coe.read(path).profiles}
+    profiles = coe.read(tmp_path / "profiles.yaml").profiles
 
-    assert timed_on == {("measured", "local_core"), ("estimated", None)}
+    assert [profile.is_timed_locally for profile in profiles] == [True, True, False]
 
 
 def test_a_price_is_an_estimate_if_only_its_source_says_so():

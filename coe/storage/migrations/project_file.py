@@ -142,9 +142,9 @@ def _unavailable_behavior(path: Path, keys: Keys, line_numbers: LineNumbers) -> 
         where = f"{path}{line}: {dotted(key_path)}"
 
         if key_path == ("defaults",):
-            yield Problem(where, "is retired: coe has one set of defaults", repr(written), _defaults_remedy(keys))
+            yield Problem(where, "is retired: there is one set of defaults", repr(written), _defaults_remedy(keys))
         else:
-            rule = f"is retired: coe always behaves as with `{key_path[-1]}: {flow_yaml(current)}`"
+            rule = f"is retired: every project behaves as with `{key_path[-1]}: {flow_yaml(current)}`"
             yield Problem(where, rule, flow_yaml(written), "remove it")
 
 
