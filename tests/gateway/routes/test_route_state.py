@@ -235,32 +235,32 @@ def test_proved_task_waits_for_operator_approval() -> None:
         assert not waits_for_consent(each)
 
 
-- What is counted ---
+# --- What is counted ---
 
 
-en(st.lists(st.tuples(*[st.sampled_from([0, 1, 2, ABSTAINED, MISSING_VOTE])] * 4), max_size=30))
-test_tallies_match_a_direct_count(said: list[tuple[int, ...]]) -> None:
-"""Three models, of which any two, two of three, and all three may answer; against a count by hand."""
-state = RouteState(route(ask=["mini", "llama", "flash"]))
-for n_sent, groups in enumerate(said, start=1):
-    if watched(state, *groups) or only(state).dropped_models:  # later requests would not reach all models
-        said = said[:n_sent]
-        break
-asked = ("mini", "llama", "flash")
-known = [
-    [g for g in said if g[3] != MISSING_VOTE and _is_known(_votes(g, tier, asked), tier)]
-    for tier in state.route.ask
-]
-if not said:
-    return
-assert only(state).seen == sum(any(g is one for own in known for one in own) for g in said)
-for way, (tier, tally) in enumerate(zip(state.route.ask, only(state).tallies, strict=True)):
-    early = worse = 0
-    for groups in known[way]:
-        counts = Counter(_votes(groups, tier, asked))
-        agreed = [answer for answer, count in counts.items() if answer >= 0 and count >= (tier.quorum or 1)]
-        early, worse = early + len(agreed), worse + (agreed != [] and agreed != [groups[3]])
-    assert (only(state).known(way), tally.early, tally.worse) == (len(known[way]), early, worse)
+@given(st.lists(st.tuples(*[st.sampled_from([0, 1, 2, ABSTAINED, MISSING_VOTE])] * 4), max_size=30))
+def test_tallies_match_a_direct_count(said: list[tuple[int, ...]]) -> None:
+    """Three models, of which any two, two of three, and all three may answer; against a count by hand."""
+    state = RouteState(route(ask=["mini", "llama", "flash"]))
+    for n_sent, groups in enumerate(said, start=1):
+        if watched(state, *groups) or only(state).dropped_models:  # later requests would not reach all models
+            said = said[:n_sent]
+            break
+    asked = ("mini", "llama", "flash")
+    known = [
+        [g for g in said if g[3] != MISSING_VOTE and _is_known(_votes(g, tier, asked), tier)]
+        for tier in state.route.ask
+    ]
+    if not said:
+        return
+    assert only(state).seen == sum(any(g is one for own in known for one in own) for g in said)
+    for way, (tier, tally) in enumerate(zip(state.route.ask, only(state).tallies, strict=True)):
+        early = worse = 0
+        for groups in known[way]:
+            counts = Counter(_votes(groups, tier, asked))
+            agreed = [answer for answer, count in counts.items() if answer >= 0 and count >= (tier.quorum or 1)]
+            early, worse = early + len(agreed), worse + (agreed != [] and agreed != [groups[3]])
+        assert (only(state).known(way), tally.early, tally.worse) == (len(known[way]), early, worse)
 
 
 def _votes(groups: tuple[int, ...], tier: Tier, asked: tuple[str, ...]) -> list[int]:
