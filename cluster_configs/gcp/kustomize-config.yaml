@@ -1,4 +1,4 @@
-# Written by coe from plan 0b2b3674dc45 (digits): the fields of a RayService that overlays must change
+# Written by coe from plan 939a86ca7f2e (digits): the fields of a RayService that overlays must change
 nameReference:
 - kind: Secret
   fieldSpecs:

@@ -18,7 +18,6 @@ from pathlib import Path
 
 import coe
 from coe.cli.console import quiet_solver
-from coe.deploy.profile import device_clock
 from coe.members.base import make_runner
 from coe.members.devices import local_hardware
 from coe.profiling.measure import measure
@@ -94,7 +93,7 @@ def on_own_gpu(project: coe.Project, card: str) -> str:
     runner = make_runner(project.pool.member("large"), project.pool, HERE)
     runner.load()
     try:
-        (timing,) = measure(runner.predict, lambda size: project.data.x[:size], [BATCH], clock=device_clock())
+        (timing,) = measure(runner.predict, lambda size: project.data.x[:size], [BATCH], clock=time.perf_counter)
     finally:
         runner.close()
     return (

@@ -105,9 +105,13 @@ def test_an_autoscaled_plan_has_its_break_even_load_and_its_alternatives(tmp_pat
 @pytest.mark.parametrize(
     ("machines", "scaling", "remedy"),
     [
-        (["aws/g6.xlarge", "aws/g5.xlarge"], {"gpu_node_start_s": 420}, "set `rent_beyond_plan: true` in"),
-        (["aws/g6.xlarge"], {"gpu_node_start_s": 420, "rent_beyond_plan": True}, "add another GPU instance type"),
-        (["aws/g6.xlarge", "aws/g5.xlarge"], {"gpu_node_start_s": 420, "rent_beyond_plan": True}, None),
+        (
+            ["aws/g6.xlarge", "aws/g5.xlarge"],
+            {"gpu_node_start_s": 420, "rent_beyond_plan": False},
+            "set `rent_beyond_plan: true` in",
+        ),
+        (["aws/g6.xlarge"], {"gpu_node_start_s": 420}, "add another GPU instance type"),
+        (["aws/g6.xlarge", "aws/g5.xlarge"], {"gpu_node_start_s": 420}, None),
     ],
 )
 def test_check_names_the_key_that_gives_a_model_a_standby(tmp_path, machines, scaling, remedy):

@@ -203,8 +203,8 @@ def test_a_job_reports_truncated_rows_and_gives_rejected_ones_an_error(folder: P
     ("keys", "effect", "tiers"),
     [
         ("cascade: [{ask: [small], answer_if: confidence >= 0.9}, large]", "go straight to large", [0, 1, 0]),
-        ("cascade: [small]", "add `monitoring: audits`", [0, 0, 0]),
-        ("cascade: [small]\nmonitoring: audits", "go straight to large", [0, 1, 0]),
+        ("cascade: [small]\nmonitoring: null", "write `monitoring: audits`", [0, 0, 0]),
+        ("cascade: [small]", "go straight to large", [0, 1, 0]),
     ],
 )
 def test_a_text_beyond_the_certified_length_goes_to_the_last_tier(folder: Path, keys, effect, tiers) -> None:

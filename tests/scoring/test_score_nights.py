@@ -218,6 +218,17 @@ def test_the_projects_cascade_pays_only_for_new_rows_that_escalate(provider):
     assert bill.estimate.passes[-1].rows == len(paid)
 
 
+def test_answers_that_were_paid_for_before_extract_had_a_default_are_not_bought_again(provider, monkeypatch):
+    write_project(provider.address, [], "big", students=False, machines={"here": 0})
+    rows = scored_reviews(300, 0)
+
+    with monkeypatch.context() as patch:
+        patch.setattr("coe.members.shorthand._REPLY_KEYS", frozenset({"prompt"}))  # no entry gets the default
+        assert night(provider, rows)[1] == set(rows)
+
+    assert night(provider, [*rows, "a new review is good"])[1] == {"a new review is good"}
+
+
 def test_a_job_that_release_0_4_0_left_unfinished_keeps_its_answers_and_its_batch(provider, monkeypatch):
     shutil.copytree(STORED / "dot-coe", ".coe")
     for name in ("coe.yaml", "reviews.csv"):

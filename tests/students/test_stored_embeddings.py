@@ -12,7 +12,7 @@ from coe.members.runners.encoder_runner import Encoder
 from coe.project.classifiers.check.more_rows import learning_curve
 from coe.project.classifiers.serve.serve_config import write_cluster_files
 from coe.project.classifiers.stages import hub_models
-from tests.students.test_student_choice import WITH_LABELS, encoders, project, students  # noqa: F401
+from tests.students.test_student_choice import WITH_LABELS, encoders, is_held_out, project, students  # noqa: F401
 
 pytestmark = pytest.mark.slow
 
@@ -50,15 +50,16 @@ def test_all_heads_and_later_checks_share_one_pass(project, embedded, monkeypatc
     opened = project(**TWO_HEADS)
     table = opened.predictions()
     assert len(students(opened)) == 4
-    assert embedded == {"int8": 300 + CLASS_NAMES, "float16": len(table)}
+    assert embedded == {"int8": 300 + CLASS_NAMES, "float16": is_held_out(opened).sum()}
 
     # Without the store, the students give the same outputs.
-    np.testing.assert_allclose(coe.predict(opened.pool, opened.folder, opened.data).probs, table.probs, atol=1e-3)
+    unstored = coe.predict(opened.pool, opened.folder, opened.data).probs[is_held_out(opened)]
+    np.testing.assert_allclose(unstored, table.split("certification").probs, atol=1e-3)
 
     embedded.clear()
     rows[50:340].to_csv(path, index=False)
-    new_items = set(project(**TWO_HEADS).data.x[:, 0].tolist()) - set(opened.data.x[:, 0].tolist())
-    project(**TWO_HEADS).predictions()
+    before, after = (set(each.data.x[is_held_out(each), 0].tolist()) for each in (opened, project(**TWO_HEADS)))
+    new_items = after - before
     assert embedded == {"int8": 40 + CLASS_NAMES, "float16": len(new_items)}
 
     # The 50 removed rows have left the store.

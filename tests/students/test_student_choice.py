@@ -107,6 +107,11 @@ def students(project):
     return [member.name.removeprefix("student-") for member in project.pool.members[:-1]]
 
 
+def is_held_out(project):
+    """Mark the certification rows. Students train on the others, which get their outputs from cross-validation."""
+    return project.predictions().splits == "certification"
+
+
 def accuracy(project, model):
     table = project.predictions()
     return np.mean(table.only([model]).answers[:, 0] == table.labels)
@@ -115,8 +120,8 @@ def accuracy(project, model):
 @pytest.mark.parametrize(
     ("keys", "expected"),
     [
-        ({}, ["ngrams", "e5", "e5.float16"]),
-        ({"machines": ["aws/c7i.xlarge"]}, ["ngrams", "e5"]),
+        ({}, ["ngrams", "e5", "e5.float16", "t5", "t5.float16"]),
+        ({"machines": ["aws/c7i.xlarge"]}, ["ngrams", "e5", "t5"]),
         ({"timings": {"large": {"core": {1: "30 s"}, "L4": {64: "1 ms"}}}}, ["ngrams"]),
         ({"timings": {}}, ["ngrams"]),
         ({"timings": {}, "function": "slow"}, ["ngrams", "e5", "e5.float16"]),
@@ -170,7 +175,8 @@ def test_a_variant_is_deployed_with_its_own_files_only(project, tmp_path):
 
     assert [path.name for path in (deployed / "coe-students").iterdir()] == ["e5.float16"]
     table = coe.predict(opened.plan().pool, deployed, opened.data)
-    assert table.probs == pytest.approx(opened.predictions().only(list(table.members)).probs)
+    expected = opened.predictions().only(list(table.members))
+    assert table.probs[is_held_out(opened)] == pytest.approx(expected.split("certification").probs)
 
 
 def test_a_student_of_the_labels_avoids_the_references_mistakes_and_sees_no_held_out_label(project):
@@ -179,9 +185,10 @@ def test_a_student_of_the_labels_avoids_the_references_mistakes_and_sees_no_held
     assert accuracy(opened, "student-ngrams") < 0.85
     assert accuracy(opened, "student-ngrams-labels") > 0.99
     before = opened.predictions().only(["student-ngrams-labels"]).probs
+    held_out = opened.data.x[is_held_out(opened), 0]
 
     rows = pd.read_csv(opened.folder / "rows.csv")
-    rows.loc[rows.text.isin(opened.data.x[::4, 0].tolist()), "label"] = "bad"
+    rows.loc[rows.text.isin(held_out[::4].tolist()), "label"] = "bad"
     rows.to_csv(opened.folder / "rows.csv", index=False)
     shutil.rmtree(opened.folder / "coe-students")
 
@@ -214,7 +221,9 @@ def test_a_failed_download_leaves_the_other_students(project, monkeypatch):
     opened = project()
 
     assert students(opened) == ["ngrams"]
-    assert list(opened.stages.students.notes()) == ["student-e5 was not trained (Unavailable): no network"]
+    assert list(opened.stages.students.notes()) == [
+        f"student-{name} was not trained (Unavailable): no network" for name in ("e5", "t5")
+    ]
 
 
 def test_escalate_on_disagreement_is_obeyed_with_students(project):
@@ -226,7 +235,7 @@ def test_escalate_on_disagreement_is_obeyed_with_students(project):
 def test_the_loss_of_a_rare_class_gets_a_warning_whose_remedy_is_accepted(project):
     rows = project().folder / "rows.csv"
     pd.read_csv(rows).to_csv(rows, columns=["text"], index=False)
-    promise = {"differs": "at most 10%", **LOAD}
+    promise = {"differs": "at most 10%", "each_class": None, **LOAD}
 
     check = project("rare", students=["ngrams"], promise=promise).check()
     (warning,) = [note for note in check.warnings if "the plan misses" in note]
@@ -260,10 +269,10 @@ def test_both_variants_of_the_real_e5_match_sentence_transformers(project, monke
     rows = project().folder / "rows.csv"
     pd.read_csv(rows).head(160).to_csv(rows, index=False)
     opened = project(students=["e5"])
-    probs = opened.predictions().only(["student-e5", "student-e5.float16"]).probs
+    probs = opened.predictions().only(["student-e5", "student-e5.float16"]).split("certification").probs
 
     embeddings = SentenceTransformer(E5.model, revision=E5.revision).encode(
-        opened.data.x[:, 0].tolist(), prompt="query: "
+        opened.data.x[is_held_out(opened), 0].tolist(), prompt="query: "
     )
     with np.load(opened.folder / "coe-students/e5/head.npz") as head:
         expected = softmax(embeddings @ head["weight"].T + head["bias"], axis=1)

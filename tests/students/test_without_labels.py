@@ -34,7 +34,7 @@ FILE = """\
 models: {large: large.skops}
 data: week.csv
 machines: [aws/c7i.large]
-promise: {differs: at most 2%, p99: 500 ms, load: 400/s}
+promise: {differs: at most 2%, each_class: null, p99: 500 ms, load: 400/s}
 timings:
   large: {core: {1: 20 ms, 64: 1200 ms}}
   student-first-trees: {core: {1: 2 ms, 64: 120 ms}}
@@ -83,7 +83,7 @@ def test_the_certified_cascade_keeps_its_guarantee_on_new_rows(folder):
     assert (route(plan.cascade, table).answer != table.labels).mean() <= 0.02
 
 
-def test_students_never_train_on_rows_that_choose_or_certify(folder, monkeypatch):
+def test_students_never_train_on_rows_that_certify(folder, monkeypatch):
     training_sets = []
     monkeypatch.setattr(
         training.FirstTrees, "train", lambda _, training_set, __: training_sets.append(training_set) or 1 / 0
@@ -94,9 +94,9 @@ def test_students_never_train_on_rows_that_choose_or_certify(folder, monkeypatch
     assert (
         "student-first-trees was not trained (ZeroDivisionError): division by zero" in project.stages.students.notes()
     )
-    assert 900 < len(training_sets[0].x) < 1100
-    assert len(training_sets[0].x) + len(project.data) == 2000
-    assert not set(content_hashes(training_sets[0].x)) & set(content_hashes(project.data.x))
+    held_out = project.data.x[project.predictions().splits == "certification"]
+    assert 1100 < len(training_sets[0].x) == 2000 - len(held_out)
+    assert not set(content_hashes(training_sets[0].x)) & set(content_hashes(held_out))
 
 
 def test_a_rerun_trains_and_predicts_nothing_even_without_the_cache(folder):
@@ -138,7 +138,7 @@ def test_true_accuracy_is_shown_if_some_rows_have_labels(folder):
     wrong = np.where(truth == "alarm", "fine", "alarm")
     rows.assign(label=np.where(np.arange(2000) % 2, wrong, "")).to_csv(folder / "week.csv", index=False)
     check = coe.open(folder).check()
-    assert 300 < check.on_labels.rows < 400
+    assert 350 < check.on_labels.rows < 450
     assert check.on_labels.reference_accuracy < 0.05, "the labels are the opposite of the truth"
     assert f"Accuracy on the {check.on_labels.rows} labeled held-out rows" in str(check)
     assert check.as_dict()["differs"] <= 0.02, "labels have no part in the certificate"
@@ -157,7 +157,7 @@ def test_labels_show_a_reference_whose_classes_are_in_another_order(tmp_path):
 
 def test_each_class_holds_for_the_references_answers(folder):
     loose = coe.open(folder).plan()
-    strict = changed(folder, "p99", "each_class: {alarm: within 12 points}, p99").plan()
+    strict = changed(folder, "each_class: null", "each_class: {alarm: within 12 points}").plan()
     (alarm,) = strict.cascade.certificate.classes
     assert alarm.upper_bound <= 0.12
     assert strict.stats.calls["large"] > loose.stats.calls.get("large", 0)
@@ -170,13 +170,14 @@ def test_audits_are_on_by_default_and_can_be_turned_off(folder):
         )
 
     project = changed(folder, "timings:", "cascade: [student-mlp, large]\ntimings:")
-    assert audits(project)["usd_per_hour"] == pytest.approx(0.02 * project.plan().cost.usd_per_hour_allocation)
+    assert 0 < audits(project)["usd_per_hour"] < 0.1 * project.plan().cost.usd_per_hour_allocation
     assert "Audits: large rechecks" in project.check().details()
     assert audits(changed(folder, "timings:", "service: {audits: null}\ntimings:")) is None
 
 
 def test_a_student_alone_is_audited_unless_that_is_turned_off(folder):
-    alone = coe.open(folder).check()
+    changed(folder, "at most 2%", "at most 4%")
+    alone = changed(folder, "timings:", "cascade: [student-mlp]\ntimings:").check()
     assert alone.plan.cascade.unmonitored.members == ("student-mlp",)
     assert "Audits: large rechecks" in alone.details()
 

@@ -18,18 +18,19 @@ PACKAGE = ROOT / "coe"
 IMPORTS = {
     "errors": "",
     "utils": "errors",
-    "types": "errors utils",
-    "releases": "errors types",
-    "storage": "errors types releases",
+    "moved_modules": "",
+    "types": "errors utils moved_modules",
+    "old_values": "types",
+    "storage": "errors types old_values",
     "llm": "errors types",
     "data": "errors types storage",
     "web": "errors utils types storage",
     "ledger": "errors types storage",
-    "cost": "errors utils types storage data",
+    "cost": "errors utils types old_values storage data",
     "cascade": "errors utils types cost",
     "planner": "errors utils types cost cascade",
     "router": "errors utils types cost cascade",
-    "report": "errors utils types cost cascade planner router",
+    "report": "errors utils types old_values cost cascade planner router",
     "gateway.routes": "errors utils types llm data cost cascade report",
     "simulator": "errors utils types cost cascade planner router report",
     "scheduler": "errors types cost cascade planner router report simulator",
@@ -41,15 +42,15 @@ IMPORTS = {
     "students": "errors utils types storage data members",
     "profiling": "errors utils types storage data cost members",
     "scoring": "errors types storage llm data ledger cost cascade report members profiling",
-    "serving": "errors utils types storage data web ledger cost router report members cluster",
+    "serving": "errors utils moved_modules types storage data web ledger cost router report members cluster",
     "gateway": "errors utils types storage llm web ledger cost report gateway.routes cluster servers",
     "deploy": "errors utils types storage web ledger cost planner router report scheduler methods members profiling scoring "
     "cluster servers serving",
-    "project": "errors utils types releases storage llm data web ledger cost cascade planner router report "
+    "project": "errors utils moved_modules types old_values storage llm data web ledger cost cascade planner router report "
     "gateway.routes simulator scheduler servers.planning methods members students profiling scoring cluster servers "
     "serving gateway deploy",
     "classifier": "errors types storage data cost cascade members students profiling project",
-    "cli": "errors utils types releases storage data web ledger cost cascade planner router report gateway.routes "
+    "cli": "errors utils types storage data web ledger cost cascade planner router report gateway.routes "
     "simulator scheduler servers.planning methods members profiling serving gateway deploy project",
     "serve": "errors utils serving deploy project cli",
     "__main__": "cli",
@@ -59,6 +60,7 @@ IMPORTS = {
 PURE = (
     "errors",
     "types",
+    "old_values",
     "cascade",
     "cost",
     "planner",
@@ -171,8 +173,12 @@ def imports(path: Path, *, for_types: bool = False) -> frozenset[str]:
 
 
 def package(module: str) -> str:
-    """The package of `coe` that a module is in; '' outside of it. Two pure subpackages count on their own."""
+    """The package of `coe` that a module is in; '' outside of it. Some parts without a disk count on their own."""
     parts = module.split(".")
+    if parts[:3] == ["coe", "storage", "moved_modules"]:
+        return "moved_modules"
+    if parts[:4] in (["coe", "storage", "migrations", "plans"], ["coe", "storage", "migrations", "sums"]):
+        return "old_values"
     if parts[:3] in (["coe", "gateway", "routes"], ["coe", "servers", "planning"]):
         return ".".join(parts[1:3])
     return parts[1] if parts[0] == "coe" and len(parts) > 1 else ""

@@ -29,7 +29,7 @@ from orjson import JSONEncodeError
 from pydantic import TypeAdapter
 
 from coe.cost.tokens import TokenUsage
-from coe.gateway import migrations
+from coe.gateway.routes import migrations
 from coe.gateway.routes.answers import is_whole, prompt_texts
 from coe.gateway.routes.config import Route
 from coe.gateway.routes.decision import Observation, Routing, RoutingSummary

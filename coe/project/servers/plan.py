@@ -9,11 +9,12 @@ from dataclasses import replace
 
 from coe.cost import machines
 from coe.errors import InvalidInput, Problem
-from coe.project.file import FILE, Promise
+from coe.project.file import FILE
 from coe.project.folder import ProjectFolder, announce
 from coe.project.gateway.config import STATE, gateway_config
 from coe.project.load.curve import project_load
 from coe.project.offers import gateway_offers, local_offer
+from coe.project.promise import Promise
 from coe.project.quantities import in_numbers
 from coe.project.served_entries import served_model
 from coe.project.server_speeds import command_of, imported_servers, measured_servers

@@ -11,7 +11,7 @@ from dataclasses import dataclass, field, fields
 
 import numpy as np
 
-from coe.storage.migrations.ledgers import batch_times
+from coe.storage.migrations.sums import batch_times
 from coe.types import BoolArray, IntArray
 from coe.types.batch_times import BatchTimes
 from coe.types.records import STARTING, BatchRun, NodeSpan

@@ -1,4 +1,4 @@
-"""The headers, records and hourly sums of ledgers. They are migrated while they are read, and never rewritten."""
+"""The headers and records of ledgers. They are migrated while they are read, and never rewritten."""
 
 from __future__ import annotations
 
@@ -14,9 +14,7 @@ from typing import Any, NamedTuple
 from coe.errors import InvalidInput
 from coe.storage import files
 from coe.types import Plan
-from coe.types.batch_times import BatchTimes
 from coe.types.records import BatchRun, Record
-from coe.types.sums import CallSums
 
 _VERSIONS_OF_0_1 = (1, 2)
 _PLAN_KIND = re.compile(rb'kind"?: *"?plan\b')
@@ -89,13 +87,3 @@ def migrate_record(record: Record, version: int) -> Record:
     if version not in _VERSIONS_OF_0_1 or not isinstance(record, BatchRun):
         return record
     return record._replace(status="skipped") if record.status == "cancelled" and record.busy_s == 0 else record
-
-
-def batch_times(sums: CallSums) -> BatchTimes:
-    """Return the durations of an hour's timed calls. Up to 0.8.0, sums have only their means."""
-    if sums.times.cells or not sums.calls:
-        return sums.times
-
-    means = BatchTimes()
-    means.add(sums.items / sums.calls, sums.busy_s / sums.calls, sums.calls)
-    return means

@@ -5,8 +5,9 @@ from __future__ import annotations
 from pathlib import Path
 
 from coe.errors import Remedy
-from coe.project.file import ProjectFile, Promise
+from coe.project.file import ProjectFile
 from coe.project.folder import ProjectFolder
+from coe.project.promise import Promise
 from coe.storage.proposed_keys import DataKeys, LabelFreeGuarantee
 from coe.types import BEST
 from coe.types.cascades import accuracy_line

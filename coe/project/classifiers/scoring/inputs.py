@@ -22,10 +22,11 @@ from coe.project.classifiers.stages.inputs import Inputs
 from coe.project.classifiers.stages.node_profiles import NodeProfiles
 from coe.project.classifiers.stages.pricing import Hardware, hosted_prices
 from coe.project.classifiers.stages.timings import CpuTimer
-from coe.project.file import Data, Promise
+from coe.project.file import Data
 from coe.project.folder import ProjectFolder, location
 from coe.project.offers import local_offer, offers_of
 from coe.project.project_data import ProjectData
+from coe.project.promise import Promise
 from coe.scoring.items import Layout
 from coe.scoring.source import TableSource
 from coe.storage import files

@@ -32,6 +32,7 @@ from coe.scoring.result_file import ResultFile
 from coe.scoring.source import TableSource
 from coe.scoring.store import OutputStore
 from coe.storage.atomic import write_atomically
+from coe.storage.migrations.paid_answers import as_keyed_earlier
 from coe.storage.permissions import private_folder
 from coe.types import IntArray, Member, Pool
 from coe.types.jobs import Job
@@ -62,6 +63,8 @@ class JobState:
         self._stack = stack
         self._classes = layout.pool.classes
         self.stores: dict[str, OutputStore] = {}
+        self._paid_under: dict[str, str] = {}
+        """For each hosted model's fingerprint, the one under which its answers are stored."""
 
         item_format = layout.item_format
         self._table_id = digest(
@@ -119,14 +122,14 @@ class JobState:
 
     def open_store(self, member: Member) -> None:
         """Open a model's store. If it is empty, the cascade has to be chosen and certified again."""
-        store = OutputStore(self._folder / self._store_name(member), len(self._classes))
+        store = OutputStore(self._folder / _store_name(self._model_key(member)), len(self._classes))
         self.stores[member.name] = self._stack.enter_context(closing(store))
         if not store.count():
             self.reset_cascade()
 
     def stores_of_other_tables(self, member: Member) -> Iterator[OutputStore]:
         """Yield a model's stores for the tables of unfinished jobs that are not running, each under its lock."""
-        for path in self._folder.parent.glob(f"*/{self._store_name(member)}"):
+        for path in self._folder.parent.glob(f"*/{_store_name(self._model_key(member))}"):
             with ExitStack() as stack:
                 try:
                     lock_file = stack.enter_context(path.with_name("lock").open())
@@ -211,17 +214,32 @@ class JobState:
         if budget.unpriced_usd != self.job.unpriced_usd:
             self.update(unpriced_usd=budget.unpriced_usd)
 
-    def _store_name(self, member: Member) -> str:
-        return f"{self._model_key(member)[:16]}.sqlite"
-
     def _model_key(self, member: Member) -> str:
         return digest(member.name, self._answers_fingerprint(member))
 
     def _answers_fingerprint(self, member: Member) -> str:
         """Return the fingerprint of everything that affects a model's answers."""
-        ignored = TRANSPORT_OPTIONS if member.traits.is_api else ()
-        options = {name: value for name, value in member.options.items() if name not in ignored}
-        return fingerprint(member.model_copy(update={"options": options}), self._project.folder)
+        if not member.traits.is_api:
+            return fingerprint(member, self._project.folder)
+
+        options = {name: value for name, value in member.options.items() if name not in TRANSPORT_OPTIONS}
+        hosted = member.model_copy(update={"options": options})
+        current, earlier = (fingerprint(form, self._project.folder) for form in (hosted, as_keyed_earlier(hosted)))
+
+        if current not in self._paid_under:
+            is_earlier = not self._has_answers(member.name, current) and self._has_answers(member.name, earlier)
+            self._paid_under[current] = earlier if is_earlier else current
+        return self._paid_under[current]
+
+    def _has_answers(self, model: str, model_fingerprint: str) -> bool:
+        """Return whether the cache or an unfinished job has answers under a hosted model's fingerprint."""
+        cached = self._answer_cache.of_model(digest(model_fingerprint, self._classes))
+        stores = self._folder.parent.glob(f"*/{_store_name(digest(model, model_fingerprint))}")
+        return bool(cached.latest(1)) or any(stores)
+
+
+def _store_name(model_key: str) -> str:
+    return f"{model_key[:16]}.sqlite"
 
 
 def _delete_if_abandoned(folder: Path, oldest_s: float) -> None:

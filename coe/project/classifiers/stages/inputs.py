@@ -30,8 +30,9 @@ from coe.project.classifiers.stages.input_options import infer_input_options, wi
 from coe.project.classifiers.stages.log_classes import classes_in_log
 from coe.project.classifiers.stages.model_inputs import model_inputs, with_text_columns
 from coe.project.classifiers.stages.round_files import StoredRound, stored_round
-from coe.project.file import FILE, Data, Promise
+from coe.project.file import FILE, Data
 from coe.project.folder import ProjectFolder, location
+from coe.project.promise import Promise
 from coe.storage import files
 from coe.storage.proposed_keys import DataKeys
 from coe.types import BEST, Member, Pool

@@ -220,7 +220,7 @@ def certified_length_notes(plan: Plan, items: NDArray[Any]) -> Iterator[Note]:
     else:
         effect = "Longer ones get uncertified answers, because no later tier has windows."
         if plan.workload.reference not in plan.cascade.members:
-            effect += f" To send them to {plan.workload.reference}, add `monitoring: audits`."
+            effect += f" To send them to {plan.workload.reference}, write `monitoring: audits`."
     yield Note(
         "certified_length", f"{_coverage(plan, length)} {effect} If you expect many, add such texts to the data."
     )

@@ -14,8 +14,8 @@ from coe.data.labels import folded, listed, spelled
 from coe.errors import InvalidInput, Problem, did_you_mean, model_location
 from coe.members.hub.classes import config_labels
 from coe.members.hub.source import CONFIG, Source
-from coe.project.file import Promise
 from coe.project.folder import ProjectFolder, location
+from coe.project.promise import Promise
 from coe.types import BEST, BoolArray, Member, Pool
 from coe.types.label_sets import (
     checksum_classes,
