@@ -38,7 +38,7 @@ def write_all(target: Path) -> None:
         shutil.copytree(EXAMPLE, project, ignore=shutil.ignore_patterns(".coe"))
         files.write(project / "tokens.yaml", BearerTokens(tokens=()))
         example = files.yaml_mapping(EXAMPLE / "coe.yaml") | {"memory_gib": {}}  # their real memory
-        example |= {"service": {"access": {"tokens": "tokens.yaml"}}}
+        example |= {"service": {"access": {"tokens": "tokens.yaml"}, "ledger": {"parquet": "s3://example/ledger"}}}
         for cloud, keys in CLOUDS.items():
             files.write_text(project / "coe.yaml", files.to_yaml(example | keys))
             write_cluster_files(coe.open(project), written)

@@ -199,7 +199,11 @@ def _combinations(
     yield "budget, differs, each_class: auto", unlabeled, with_automatic_limits
 
     weighted = replace(unlabeled, prevalence={rare: 0.03})
-    yield "prevalence, differs", weighted, partial(certify_all, search(weighted, COSTS, "trees", claim="disagreement"))
+    yield (
+        "prevalence, differs",
+        weighted,
+        partial(certify_all, search(weighted, COSTS, "trees", claim="disagreement", max_class_loss=None)),
+    )
 
 
 def _resample(population: PredictionTable, rng: np.random.Generator) -> PredictionTable:
@@ -265,7 +269,7 @@ def months(x: pd.DataFrame, y: pd.Series, dates: pd.Series) -> None:
 
 
 def _next_month(table: PredictionTable, later: PredictionTable, reference: str, max_loss: float) -> str:
-    cascade = coe.certify(search(table, COSTS, reference, max_loss), table)
+    cascade = coe.certify(search(table, COSTS, reference, max_loss, max_class_loss=None), table)
     if cascade.members == (reference,):
         return "not certified"
     return f"{-100 * PairedCounts.from_answers(route(cascade, later).answer, later, reference, 'excess').rate:+.1f}"

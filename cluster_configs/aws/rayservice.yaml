@@ -1,4 +1,4 @@
-# Written by coe from plan 5478c36632d7 (digits): a RayService for KubeRay 1.5.1 or newer
+# Written by coe from plan 1638a244ddde (digits): a RayService for KubeRay 1.5.1 or newer
 # Rents 1 x g4dn.xlarge, 1 x g6.xlarge: $1.331 per hour, excluding disks and network traffic.
 # Prices: AWS us-east-1 on-demand list (github.com/aws/karpenter-provider-aws@1d92708, zz_generated.pricing_aws.go) (2026-07-20)
 # Deploy it with this command, which also creates the Secret digits-tokens and a disruption budget:
@@ -19,6 +19,7 @@ metadata:
 spec:
   upgradeStrategy:
     type: NewCluster
+  rayClusterDeletionDelaySeconds: 420
   serveConfigV2: |
     proxy_location: EveryNode
     http_options:
@@ -93,6 +94,7 @@ spec:
             delta: 0.05
             target_utilisation: 0.6
             batch_wait_s: 0.005
+            rejects_degraded: true
             waits_for_slow_calls: true
             restarts_hung_replicas: true
             min_replicas: 1
@@ -630,7 +632,7 @@ spec:
             profiles.yaml: dc76d4f6479b8eb42d69bb1eccec87e0b1e9202eb4b1d77beddddf90f1cc7e51
             predictions.npz: c531cffa468c96e88c9b9233505299bd61d60a36d437d8934714747807b79134
             prices: 7d900d0ee47e1cfffb58ab9817678f2e58424c1f897e99684f8219cc69a7b050
-            promise: 86bb3658d1fad097042ecdc394fcd3dd3d380af0d35bf4fe494074b58d64db2d
+            promise: e1a73e91de25564fadbdb17813ffb7c402bcfaee227991a669489c363cf906b7
             placement: e849ff4a0b50207c0027f0d79f77342a552f6a13f43690d7cc6450d35c5ca3f9
         ledger_dir: ~/.coe/digits/ledger
         ledger:
@@ -640,6 +642,7 @@ spec:
           max_part_hours: 24.0
           compress: false
           max_waiting: 100000
+          parquet: s3://example/ledger
         access:
           kind: access
           version: 1
@@ -679,11 +682,11 @@ spec:
             coe.dev/service: digits
             coe.dev/rayservice: digits
             coe_project: digits
-            coe.dev/revision: rbb98111985ed
+            coe.dev/revision: rdd043ec4bf48
         spec:
           containers:
           - name: ray-head
-            image: coe-digits:639517dd7316
+            image: coe-digits:97d9554aa26b
             env:
             - name: RAY_SERVE_THROUGHPUT_OPTIMIZED
               value: '1'
@@ -775,7 +778,7 @@ spec:
         spec:
           containers:
           - name: ray-worker
-            image: coe-digits:639517dd7316
+            image: coe-digits:97d9554aa26b
             env:
             - name: RAY_SERVE_THROUGHPUT_OPTIMIZED
               value: '1'

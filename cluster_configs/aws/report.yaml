@@ -1,8 +1,10 @@
-# Written by coe from plan 5478c36632d7 (digits): settings for coe report in this folder
+# Written by coe from plan 1638a244ddde (digits): settings for coe report in this folder
 name: digits
 models:
   logistic: deployed
   conv: deployed
   recurrent: deployed
   large: deployed
-service: {}
+service:
+  ledger:
+    parquet: s3://example/ledger

@@ -1,7 +1,7 @@
-# Written by coe from plan 5478c36632d7 (digits): Ray Serve config for serve run and serve deploy
+# Written by coe from plan 1638a244ddde (digits): Ray Serve config for serve run and serve deploy
 # logistic + conv + recurrent, then large: $1.331 per hour at 60 queries/s.
 # Prices: AWS us-east-1 on-demand list (github.com/aws/karpenter-provider-aws@1d92708, zz_generated.pricing_aws.go) (2026-07-20)
-# Plan: 5478c36632d7e71097f1906add732841b8baeb64820bb8460f642ecb7d1529c5
+# Plan: 1638a244ddde68d2dde6e513e5eecabcb82b30ea14bafffa8820128cb592d219
 # Run it with: serve run serve.yaml
 # This stops all applications deployed from another config file, including other users'. `coe up` does not.
 # The cluster needs these nodes, identified by their GPUs and CPUs or by the label coe.dev/node-type=<node type>:
@@ -89,6 +89,7 @@ applications:
         delta: 0.05
         target_utilisation: 0.6
         batch_wait_s: 0.005
+        rejects_degraded: true
         waits_for_slow_calls: true
         restarts_hung_replicas: true
         min_replicas: 1
@@ -626,7 +627,7 @@ applications:
         profiles.yaml: dc76d4f6479b8eb42d69bb1eccec87e0b1e9202eb4b1d77beddddf90f1cc7e51
         predictions.npz: c531cffa468c96e88c9b9233505299bd61d60a36d437d8934714747807b79134
         prices: 7d900d0ee47e1cfffb58ab9817678f2e58424c1f897e99684f8219cc69a7b050
-        promise: 86bb3658d1fad097042ecdc394fcd3dd3d380af0d35bf4fe494074b58d64db2d
+        promise: e1a73e91de25564fadbdb17813ffb7c402bcfaee227991a669489c363cf906b7
         placement: e849ff4a0b50207c0027f0d79f77342a552f6a13f43690d7cc6450d35c5ca3f9
     ledger_dir: ~/.coe/digits/ledger
     ledger:
@@ -636,6 +637,7 @@ applications:
       max_part_hours: 24.0
       compress: false
       max_waiting: 100000
+      parquet: s3://example/ledger
     access:
       kind: access
       version: 1

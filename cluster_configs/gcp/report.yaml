@@ -1,8 +1,10 @@
-# Written by coe from plan 939a86ca7f2e (digits): settings for coe report in this folder
+# Written by coe from plan 5963efcec7e7 (digits): settings for coe report in this folder
 name: digits
 models:
   logistic: deployed
   conv: deployed
   recurrent: deployed
   large: deployed
-service: {}
+service:
+  ledger:
+    parquet: s3://example/ledger

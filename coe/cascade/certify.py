@@ -20,6 +20,7 @@ from dataclasses import dataclass
 from coe.cascade.candidates import MAX_CANDIDATES, evenly_spaced
 from coe.cascade.certificates import issue_certificate
 from coe.cascade.counts import PairedCounts, reference_answers, with_labels_of_claim
+from coe.cascade.duplicates import check_duplicates
 from coe.cascade.evaluate import collapsed_class, route, routing_stats
 from coe.cascade.guarantee import Guarantee, Outcome, attempt_fingerprint
 from coe.cascade.leakage import check_no_leakage
@@ -92,7 +93,8 @@ def certify(front: Front, predictions: PredictionTable, looks: Looks | None = No
         cascade's `compared` attribute holds the comparison with the reference model, and `explain()` describes it.
 
     Raises:
-        InvalidInput: If the certification split is empty or contains items that the search used.
+        InvalidInput: If the certification split is empty or contains items that the search used, or if duplicates
+            could change the verdict and `sample` does not say whether they count.
 
     Examples:
         >>> predictions = coe.open(".").predictions()
@@ -101,6 +103,8 @@ def certify(front: Front, predictions: PredictionTable, looks: Looks | None = No
         >>> print(cascade.certificate)
         At most 1.00% less accurate than large, with 95% confidence: ...
     """
+    remedy = "pass sample='traffic' with the rows if they are real requests, or else sample='distinct'"
+    check_duplicates(front, predictions, "sample", remedy)
     return certify_all(front, predictions, looks)[0]
 
 

@@ -15,7 +15,7 @@ import math
 from collections.abc import Callable, Mapping, Sequence
 from dataclasses import replace
 from functools import partial
-from typing import Any
+from typing import Any, Literal
 
 import numpy as np
 
@@ -42,7 +42,7 @@ from coe.cascade.layouts import ThresholdPath, best_threshold_path
 from coe.cascade.leakage import check_no_leakage, item_hashes
 from coe.cascade.path import pooled_path
 from coe.cascade.prepared import PreparedSample
-from coe.cascade.rare_classes import likely_current_model, recall_losses
+from coe.cascade.rare_classes import automatic_limits, likely_current_model, recall_losses
 from coe.cascade.recall import names_with_rows
 from coe.cascade.space import Space
 from coe.cascade.verdict import oracle_cost, verdict_in_words
@@ -60,6 +60,8 @@ _TYPICAL_LIMITS = (0.01, 0.02, 0.05)
 """The limits on the loss whose paths are offered to a budget."""
 _STEPS_PER_PATH = 5
 
+ClassLimits = float | Mapping[Any, float] | Literal["auto"] | None
+
 
 def search(
     predictions: PredictionTable,
@@ -69,7 +71,7 @@ def search(
     delta: float = 0.05,
     space: Space | None = None,
     *,
-    max_class_loss: float | Mapping[Any, float] | None = None,
+    max_class_loss: ClassLimits = "auto",
     temperatures: Mapping[str, float] | None = None,
     claim: Claim = "excess",
     split: str = SPLIT,
@@ -93,7 +95,8 @@ def search(
         delta: The allowed probability of a false certificate. The confidence level is ``1 - delta``.
         space: The cascades to consider, as a `coe.cascade.space.Space`. The default has two tiers.
         max_class_loss: The largest allowed drop in recall relative to the reference model: one number for every class,
-            or a mapping from classes to numbers.
+            or a mapping from classes to numbers. ``"auto"`` gives each rare class the tightest limit that its rows
+            allow, as in a project. None sets no limits.
         temperatures: A mapping from model names to temperatures, for temperature scaling of their probabilities.
         claim: The risk to control. ``"excess"`` is the reference model's accuracy minus the cascade's. ``"loss"`` is
             the fraction of items on which the cascade is wrong and the reference model is correct. ``"disagreement"``
@@ -131,7 +134,7 @@ def search(
     if not is_reference_named:
         reference = most_accurate(sample)
 
-    limits = class_limits(max_class_loss, predictions, can_measure_recall(claim, predictions, reference))
+    limits = class_limits(max_class_loss, predictions, can_measure_recall(claim, predictions, reference), delta)
     prepared = PreparedSample.of(sample, costs, reference, space or Space(), temperatures or {}, limits, delta)
 
     loss_sample = with_labels_of_claim(sample, claim, reference)
@@ -250,7 +253,7 @@ def most_accurate(sample: PredictionTable) -> str:
 
 
 def class_limits(
-    max_class_loss: float | Mapping[Any, float] | None, predictions: PredictionTable, may_read_labels: bool
+    max_class_loss: ClassLimits, predictions: PredictionTable, may_read_labels: bool, delta: float
 ) -> dict[str, float]:
     """Validate `max_class_loss`, and return the largest allowed drop in recall by class name.
 
@@ -259,6 +262,11 @@ def class_limits(
     """
     if max_class_loss is None:
         return {}
+    if isinstance(max_class_loss, str):
+        if max_class_loss != "auto":
+            raise InvalidInput(Problem("max_class_loss", "must be a number, a mapping, 'auto' or None", max_class_loss))
+        can_limit = may_read_labels and "certification" in predictions.splits
+        return automatic_limits(predictions.split("certification"), delta) if can_limit else {}
 
     classes = names_with_rows(predictions)
     if isinstance(max_class_loss, Mapping):

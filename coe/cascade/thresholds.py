@@ -7,7 +7,6 @@ training are also too few for an exhaustive search.
 from __future__ import annotations
 
 from bisect import bisect_left
-from collections.abc import Mapping
 from functools import cache
 from itertools import takewhile
 
@@ -19,7 +18,7 @@ from coe.cascade.layouts import best_threshold_path
 from coe.cascade.leakage import item_hashes
 from coe.cascade.open_tiers import GateLearner
 from coe.cascade.prepared import PreparedSample
-from coe.cascade.search import SPLIT, class_limits, planned_test
+from coe.cascade.search import SPLIT, ClassLimits, class_limits, planned_test
 from coe.cascade.space import Space
 from coe.cascade.verdict import verdict_in_words
 from coe.cost.calls import CallCosts
@@ -36,7 +35,7 @@ def threshold_front(
     reference: str,
     epsilon: float,
     delta: float,
-    max_class_loss: float | Mapping[str, float] | None = None,
+    max_class_loss: ClassLimits = None,
     gates: GateLearner | None = None,
     rules: tuple[str, ...] | None = None,
     *,
@@ -58,7 +57,7 @@ def threshold_front(
     sample = predictions.split(SPLIT)
     if costs.by_item:
         costs = costs.rows(predictions.splits == SPLIT)
-    limits = class_limits(max_class_loss, predictions, may_read_labels=True)
+    limits = class_limits(max_class_loss, predictions, may_read_labels=True, delta=delta)
     space = Space(rules=rules, fine_thresholds=fine_thresholds)
     prepared = PreparedSample.of(sample, costs, reference, space, {}, limits, delta)
     unit_cost = prepared.unit_costs()

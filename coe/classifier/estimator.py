@@ -9,7 +9,7 @@ from collections.abc import Mapping, Sequence
 from dataclasses import replace
 from functools import partial
 from pathlib import Path
-from typing import Any, Self, get_args
+from typing import Any, Literal, Self, get_args
 
 import numpy as np
 from numpy.typing import NDArray
@@ -22,7 +22,8 @@ from sklearn.utils.validation import assert_all_finite, check_consistent_length,
 
 from coe.cascade.certify import certify_all
 from coe.cascade.class_probabilities import scales_to_reference
-from coe.cascade.search import search
+from coe.cascade.duplicates import check_duplicates
+from coe.cascade.search import ClassLimits, search
 from coe.cascade.thresholds import threshold_front
 from coe.classifier.export import (
     Guarantee,
@@ -32,7 +33,15 @@ from coe.classifier.export import (
 from coe.classifier.fit_params import FitParams
 from coe.classifier.inference import predict_classes, predict_one, predict_probabilities, stack
 from coe.classifier.mlflow_export import mlflow_options
-from coe.classifier.splitting import FROZEN_SHARES, SHARES, DataSplit, read_times, split_rows
+from coe.classifier.splitting import (
+    FROZEN_SHARES,
+    SAMPLE_REMEDY,
+    SHARES,
+    DataSplit,
+    check_unsorted,
+    read_times,
+    split_rows,
+)
 from coe.classifier.timing import Timer
 from coe.classifier.validation import (
     Groups,
@@ -83,7 +92,7 @@ class CascadeClassifier(ClassifierMixin, BaseEstimator):  # type: ignore[misc]  
             reference model, even if it costs more. It needs `y`.
         max_class_loss: The largest allowed drop in recall relative to the reference model: one number for every class,
             or a mapping from labels to numbers. It is certified together with accuracy, which says little about a rare
-            class.
+            class. ``"auto"`` gives each rare class the tightest limit that its rows allow. None sets no limits.
         costs: A mapping from estimator names to US dollars per call. By default, the cost of an estimator is its
             measured time on this machine. Timings vary slightly between runs, so pass costs for reproducible results.
         reference: The name of the estimator to compare with. ``"best"`` selects the most accurate one.
@@ -92,10 +101,12 @@ class CascadeClassifier(ClassifierMixin, BaseEstimator):  # type: ignore[misc]  
             certification rows, and seeds the estimators that have no `random_state` set.
         prefit: Whether to certify fitted estimators as they are. `fit` must then receive none of their training rows.
         time: The column of a DataFrame `X` with each row's date or time. The earliest rows then train, and the latest
-            ones certify, in consecutive blocks. The estimators still receive the column.
+            ones certify, in consecutive blocks. The estimators still receive the column. If the rows are sorted by a
+            date, `fit` requires this parameter; False declares that their order does not matter.
         sample: With ``"traffic"``, `X` is a sample of real traffic, in which rows may repeat. Frequent rows are then
             trained on, and weigh in the certificate by their frequency. With ``"distinct"``, duplicates count once and
-            share a split, which is right if they come from oversampling. `fit` then warns if many rows repeat.
+            share a split, which is right if they come from oversampling. `fit` requires this parameter if many
+            rows repeat, or if duplicates could change the verdict.
 
     Attributes:
         cascade_: The selected `Cascade`: the estimators of each tier, and the rule by which the tier answers.
@@ -133,8 +144,8 @@ class CascadeClassifier(ClassifierMixin, BaseEstimator):  # type: ignore[misc]  
     # The defaults for pickles that lack these attributes.
     min_gain: float | None = None
     prefit = False
-    time: str | None = None
-    sample: Sample = "distinct"
+    time: str | Literal[False] | None = None
+    sample: Sample | None = "distinct"
 
     # Users' pickles contain the next five attributes, so their names must not change.
     _held_back: tuple[Any, CountedOnce] | None
@@ -154,14 +165,14 @@ class CascadeClassifier(ClassifierMixin, BaseEstimator):  # type: ignore[misc]  
         *,
         max_loss: float = 0.01,
         min_gain: float | None = None,
-        max_class_loss: float | Mapping[Any, float] | None = None,
+        max_class_loss: ClassLimits = "auto",
         costs: Mapping[str, float] | None = None,
         reference: str = BEST,
         confidence: float = 0.95,
         random_state: Any = None,
         prefit: bool = False,
-        time: str | None = None,
-        sample: Sample = "distinct",
+        time: str | Literal[False] | None = None,
+        sample: Sample | None = None,
     ) -> None:
         self.estimators = estimators
         self.max_loss = max_loss
@@ -229,7 +240,7 @@ class CascadeClassifier(ClassifierMixin, BaseEstimator):  # type: ignore[misc]  
             warn_if_retrained(estimators)
 
         shares = FROZEN_SHARES if all(map(_is_frozen, estimators.values())) else SHARES
-        split = self._split(x, labels, groups, shares, read_times(x, self.time))
+        split = self._split(x, labels, groups, shares, read_times(x, self.time or None))
         estimators = {name: self._clone_with_seed(estimator) for name, estimator in estimators.items()}
         if reason := split.why_too_small(self._allowed_loss, 1 - self.confidence):
             return self._fit_reference_alone(estimators, x, y, groups, reason, params)
@@ -274,7 +285,7 @@ class CascadeClassifier(ClassifierMixin, BaseEstimator):  # type: ignore[misc]  
         return f"{self.cascade_.explain()} {getattr(self, 'training_', '')}".rstrip()
 
     def drop_rows(self) -> Self:
-        """Delete the held-out rows that `save` needs, so that a pickle does not contain them.
+        """Free the held-out rows that `save` needs. A pickle never has them.
 
         Estimators such as nearest neighbors and SVMs still contain their training rows.
 
@@ -320,14 +331,18 @@ class CascadeClassifier(ClassifierMixin, BaseEstimator):  # type: ignore[misc]  
             migrate_users_file(Path(folder) / FILE, {"defaults": defaults}, {})
 
         if self._held_back is None:
-            remedy = "fit it on more rows, or allow a larger loss; and save it before `drop_rows`"
+            remedy = (
+                "fit it on more rows, or allow a larger loss; and save it before pickling it or calling `drop_rows`"
+            )
             raise InvalidInput(Problem("save", "needs held-out rows", "too few rows to hold any out", remedy))
 
         folder = Path(folder)
         x, held_out = self._held_back
         labels = None if self._is_label_free else held_out.labels
-        data, content = as_file(x, labels, held_out.splits, self.classes_, HELD_OUT_STEM, self._held_groups, self.time)
-        if self.sample != "distinct":
+        data, content = as_file(
+            x, labels, held_out.splits, self.classes_, HELD_OUT_STEM, self._held_groups, self.time or None
+        )
+        if self.sample == "traffic":
             data["sample"] = self.sample
 
         guarantee = Guarantee(
@@ -344,16 +359,12 @@ class CascadeClassifier(ClassifierMixin, BaseEstimator):  # type: ignore[misc]  
         return folder
 
     def __getstate__(self) -> Any:
-        if (held_out := getattr(self, "_held_back", None)) is not None:
-            warnings.warn(
-                f"This pickle contains {len(held_out[0]):,} rows of X, with all their columns. To leave them out, call "
-                "drop_rows() first.",
-                stacklevel=2,
-            )
-        return super().__getstate__()
+        """Leave out the held-out rows, which may be private."""
+        state = dict(super().__getstate__())
+        return state | dict.fromkeys(state.keys() & {"_held_back", "_held_groups"})
 
     def __copy__(self) -> Self:
-        """Copy without the warning of `__getstate__`."""
+        """Copy with the held-out rows, which `__getstate__` leaves out."""
         duplicate = object.__new__(type(self))
         duplicate.__dict__ = dict(self.__dict__)
         return duplicate
@@ -380,13 +391,13 @@ class CascadeClassifier(ClassifierMixin, BaseEstimator):  # type: ignore[misc]  
             if not 0 < value < 1:
                 raise ValueError(f"{parameter} must be between 0 and 1, got {value}")
 
-        if self.max_class_loss is not None:
+        if self.max_class_loss not in (None, "auto"):
             limits = self.max_class_loss.values() if isinstance(self.max_class_loss, Mapping) else [self.max_class_loss]
             for limit in limits:
-                if not 0 < limit < 1:
+                if not isinstance(limit, float | np.floating) or not 0 < limit < 1:
                     raise ValueError(f"max_class_loss must be between 0 and 1, got {limit}")
 
-        if self.sample not in get_args(Sample):
+        if self.sample not in (None, *get_args(Sample)):
             raise ValueError(f"sample must be 'distinct' or 'traffic', got {self.sample!r}")
 
         estimators = estimators_by_name(self.estimators)
@@ -403,7 +414,9 @@ class CascadeClassifier(ClassifierMixin, BaseEstimator):  # type: ignore[misc]  
     def _split(
         self, x: Any, labels: IntArray, groups: Groups, shares: dict[str, float], times: FloatArray | None
     ) -> DataSplit:
-        return split_rows(x, labels, len(self.classes_), groups, shares, self._draw_seed(), times, self.sample)
+        return split_rows(
+            x, labels, len(self.classes_), groups, shares, self._draw_seed(), times, self.sample or "distinct"
+        )
 
     def _fit_students(self, estimators: Mapping[str, Any], x: Any, groups: Any) -> Self:
         """Distill students from the one fitted model, and certify how often their cascade disagrees with it."""
@@ -422,7 +435,7 @@ class CascadeClassifier(ClassifierMixin, BaseEstimator):  # type: ignore[misc]  
         labels = np.searchsorted(self.classes_, y)
         groups = as_groups(groups, len(y))
 
-        split = self._split(x, labels, groups, SHARES, read_times(x, self.time))
+        split = self._split(x, labels, groups, SHARES, read_times(x, self.time or None))
         y_train = y[split.training_rows]
 
         reason = split.why_too_small(self.max_loss, 1 - self.confidence)
@@ -488,8 +501,10 @@ class CascadeClassifier(ClassifierMixin, BaseEstimator):  # type: ignore[misc]  
 
     def _select_cascade(self, x: Any, split: DataSplit) -> Self:
         """Search cascades on the calibration rows, and keep the cheapest one that the certification rows support."""
-        if split.repetition_warning:
-            warnings.warn(split.repetition_warning, stacklevel=3)
+        if self.sample is None and split.repetition_problem:
+            raise ValueError(split.repetition_problem)
+        if self.time is None:
+            check_unsorted(x)
 
         held_out = split.held_out
         x_held_out = _safe_indexing(x, held_out.rows)
@@ -500,6 +515,9 @@ class CascadeClassifier(ClassifierMixin, BaseEstimator):  # type: ignore[misc]  
         if split.blocks is not None:
             table = replace(table, blocks=split.blocks[held_out.rows])
         front = self._search(table, x_held_out)
+        if self.sample is None:
+            check_duplicates(front, replace(table, duplicates=split.duplicates), "sample", SAMPLE_REMEDY)
+
         certified = certify_all(front, table)
         cheapest = certified[0]
         if self.costs is None:
@@ -581,7 +599,7 @@ class CascadeClassifier(ClassifierMixin, BaseEstimator):  # type: ignore[misc]  
             return threshold_front(table, call_costs(costs, table), teacher, self.max_loss, delta, class_limits)
         return search(table, costs, self.reference, self._allowed_loss, delta, max_class_loss=class_limits)
 
-    def _class_limits(self) -> float | dict[str, float] | None:
+    def _class_limits(self) -> ClassLimits:
         """Return `max_class_loss` with its labels converted to the class names of a project."""
         if not isinstance(self.max_class_loss, Mapping):
             return self.max_class_loss

@@ -12,10 +12,11 @@ from pathlib import Path
 from tempfile import TemporaryDirectory
 from typing import Any
 
+from coe.cascade.search import ClassLimits
 from coe.errors import CoeError, InvalidInput, Problem
 from coe.members.shorthand import member_from
 from coe.project.cache import ProjectCache
-from coe.project.captured_data import warn_of_captures
+from coe.project.captured_data import check_saved_models
 from coe.project.classifiers.objects.examples import Examples
 from coe.project.classifiers.objects.models import Entry, Estimator
 from coe.project.classifiers.objects.verification import verify_models
@@ -34,7 +35,7 @@ class Guarantee:
 
     reference: str
     max_loss: float
-    max_class_loss: float | dict[str, float] | None
+    max_class_loss: ClassLimits
     confidence: float
     is_label_free: bool
 
@@ -45,7 +46,7 @@ class Guarantee:
         else:
             lines = [accuracy_line(self.max_loss, self.reference)]
 
-        if self.max_class_loss is not None:
+        if self.max_class_loss != "auto":
             lines.append(f"each_class: {json.dumps(self.max_class_loss)}")
         return [*lines, f"confidence: {100 * self.confidence:.6g}%"]
 
@@ -118,7 +119,7 @@ def save_project(
         models = {name: estimator.write(staging, name, x) for name, estimator in objects.items()}
         outdated = _rewrite_named_files(folder, staging, objects, models, x)
         written = sorted(staging.iterdir())
-        warn_of_captures(staging, written, stacklevel=3)
+        check_saved_models(staging, written, stacklevel=3)
 
         write_project_file(staging, models, data, guarantee)
         settings = read_project(staging)

@@ -2,7 +2,7 @@
 
 from __future__ import annotations
 
-import warnings
+from collections.abc import Mapping
 from dataclasses import dataclass
 from typing import Any
 
@@ -11,9 +11,8 @@ from numpy.typing import NDArray
 
 from coe.cascade.counts import PairedCounts, required_labels
 from coe.classifier.validation import Groups
-from coe.data.dataset import content_hashes, drawn_splits
+from coe.data.dataset import content_hashes, count_duplicates, drawn_splits
 from coe.data.time_order import (
-    describe_time_order,
     first_times_of_groups,
     row_times,
     sorted_time_column,
@@ -30,7 +29,7 @@ FREQUENT_COPIES = 5
 """The number of copies from which a row is frequent. A split row by row would almost surely train on one of them."""
 MAX_FREQUENT_SHARE = 0.05
 """The share of frequent rows from which it matters how copies are counted."""
-_TRAFFIC_REMEDY = "If X is a sample of your traffic, in which rows repeat, pass sample='traffic'."
+SAMPLE_REMEDY = "pass sample='traffic' if X is a sample of your traffic, or sample='distinct' if it is oversampled"
 
 
 @dataclass(frozen=True)
@@ -46,6 +45,7 @@ class DataSplit:
         caps: The limits on the rows of one group, as in a `PredictionTable`. Empty without groups.
         blocks: The block in time of every row, or None.
         frequent_rows: The number of rows with many copies, if copies share a split and count once.
+        duplicates: The number of dropped duplicates, by the index of the row that counts.
     """
 
     shares: dict[str, float]
@@ -56,6 +56,7 @@ class DataSplit:
     caps: tuple[int, ...]
     blocks: IntArray | None = None
     frequent_rows: int = 0
+    duplicates: Mapping[str, int] | None = None
 
     @property
     def held_out(self) -> CountedOnce:
@@ -69,18 +70,14 @@ class DataSplit:
         return 1 - self.shares.get("train", 0.0)
 
     @property
-    def repetition_warning(self) -> str:
-        """A warning if many rows are frequent ones, which this split treats like rare ones; otherwise empty."""
+    def repetition_problem(self) -> str:
+        """An error message if many rows are frequent ones, which this split treats like rare ones; otherwise empty."""
         if self.frequent_rows <= MAX_FREQUENT_SHARE * self.row_count:
             return ""
-
-        warning = (
-            f"X has only {len(self.distinct.rows):,} distinct rows among {self.row_count:,}. Duplicates count once, so "
-            "the certificate does not hold for traffic in which rows repeat as they do in X."
+        return (
+            f"X has only {len(self.distinct.rows):,} distinct rows among {self.row_count:,}, so the certificate "
+            f"depends on whether duplicates count: {SAMPLE_REMEDY}."
         )
-        if "train" in self.shares:
-            warning += " About half of the frequent rows are left out of training, which can cost much accuracy."
-        return f"{warning} {_TRAFFIC_REMEDY}"
 
     def why_too_small(self, max_loss: float, delta: float) -> str:
         """Explain why even a cascade without errors could not be certified; empty if the rows may suffice."""
@@ -110,7 +107,7 @@ class DataSplit:
 
         reason = f", since the largest has {imbalance:.1f} times the mean number of rows" if imbalance >= 2 else ""
         text = f"{count:,} {unit} are too few to certify a loss of at most {max_loss:.2%}: {needed} are needed{reason}."
-        return f"{text} {_TRAFFIC_REMEDY}" if self.repetition_warning else text
+        return f"{text} If X is a sample of your traffic, pass sample='traffic'." if self.repetition_problem else text
 
     def _why_too_small_for_gain(self, delta: float) -> str:
         """No gain is significant on fewer rows than a fair coin needs to be that unlikely to always win."""
@@ -157,7 +154,8 @@ def split_rows(
 
     training_rows = np.flatnonzero(splits == "train")
     frequent_rows = _count_frequent(hashes) if joins_copies else 0
-    return DataSplit(shares, len(labels), training_rows, distinct, groups, caps, blocks, frequent_rows)
+    duplicates = count_duplicates(hashes, np.arange(len(labels)).astype(np.str_), distinct.rows)
+    return DataSplit(shares, len(labels), training_rows, distinct, groups, caps, blocks, frequent_rows, duplicates)
 
 
 def _count_frequent(hashes: NDArray[np.str_]) -> int:
@@ -166,13 +164,24 @@ def _count_frequent(hashes: NDArray[np.str_]) -> int:
 
 
 def read_times(x: Any, column: str | None) -> FloatArray | None:
-    """Return the times in a DataFrame's column. Without a column, warn if the rows are sorted by a date."""
-    columns = {str(name): x.iloc[:, index].to_numpy() for index, name in enumerate(getattr(x, "columns", ()))}
-    if column is not None:
-        if column not in columns:
-            raise ValueError(f"time must name a column of the DataFrame X, got {column!r}")
-        return row_times(columns[column], lambda row: f"X[{column!r}], row {row}")
+    """Return the times in a DataFrame's column, if one is named."""
+    if column is None:
+        return None
 
-    if sorted_by := sorted_time_column(columns):
-        warnings.warn(f"{describe_time_order(sorted_by)} pass time={sorted_by!r}.", stacklevel=3)
-    return None
+    columns = _columns(x)
+    if column not in columns:
+        raise ValueError(f"time must name a column of the DataFrame X, got {column!r}")
+    return row_times(columns[column], lambda row: f"X[{column!r}], row {row}")
+
+
+def check_unsorted(x: Any) -> None:
+    """Raise `ValueError` if the rows are sorted by a date, so that a random split may overstate accuracy."""
+    if column := sorted_time_column(_columns(x)):
+        raise ValueError(
+            f"The rows are sorted by {column!r}, and rows from one period may be alike. To certify on the latest rows, "
+            f"pass time={column!r}; if they are independent, pass time=False."
+        )
+
+
+def _columns(x: Any) -> dict[str, NDArray[Any]]:
+    return {str(name): x.iloc[:, index].to_numpy() for index, name in enumerate(getattr(x, "columns", ()))}

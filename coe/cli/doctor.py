@@ -40,7 +40,7 @@ def doctor(
 
     project = ProjectFolder(".") if address is None and Path(FILE).exists() else None
     service = None if project is None else running(project)
-    address = address or (os.environ.get("RAY_ADDRESS") if service is None else service.address)
+    address = address or (_deployed_address(project) if service is None else service.address)
     plan_file = None if project is None else project.cache.path("plan.yaml")
     plan, machines = _planned_nodes() if address and Path(FILE).exists() else (None, [])
     diagnose = partial(examine, address, plan_file=plan_file, plan=plan, machines=machines)
@@ -55,6 +55,15 @@ def doctor(
     _print_if_outdated(project)
     if status := kind_of(project).status(service):
         print(status)
+
+
+def _deployed_address(project: ProjectFolder | None) -> str | None:
+    """Return `RAY_ADDRESS`, or else the cluster of the project's latest deployment if it is still there."""
+    from coe.deploy.reachability import is_reachable
+
+    service = None if project is None else project.cache.service
+    is_deployed = service is not None and is_reachable(service.cluster)
+    return os.environ.get("RAY_ADDRESS") or (service.cluster if service and is_deployed else None)
 
 
 def _planned_nodes() -> tuple[Plan | None, list[Offer]]:

@@ -143,7 +143,7 @@ def discount_of(offer: Offer) -> float:
 
 def _discounted(offer: Offer, discounts: Mapping[str, float]) -> Offer:
     discount = discounts.get(_cloud(offer))
-    if not discount or offer.market == "owned":
+    if not discount or offer.market in ("owned", "spot"):
         return offer
 
     usd_per_hour = round(offer.usd_per_hour * (1 - discount), 10)

@@ -19,7 +19,8 @@ Rows with a time are split by it (`coe.data.time_order`).
 from __future__ import annotations
 
 import hashlib
-from collections.abc import Sequence
+from collections import Counter
+from collections.abc import Mapping, Sequence
 from dataclasses import dataclass, field, replace
 from pathlib import Path
 from typing import Any
@@ -29,7 +30,7 @@ from numpy.typing import ArrayLike, NDArray
 
 from coe.data.class_label import UNLABELLED
 from coe.data.formats import read_rows
-from coe.data.groups import RepeatedId, repeated_id
+from coe.data.groups import RepeatedId, is_category, repeated_id
 from coe.data.item_column import ModelInputs
 from coe.data.labels import alike, folded, spelled
 from coe.data.rounding import joined
@@ -119,14 +120,9 @@ class DataSummary:
         lines = list(with_code("from_earlier_release", self.notes))
         if self.set_aside:
             lines.append(Note("columns_not_features", f"not features: {', '.join(self.set_aside)}"))
-        if self.alike:
-            lines.append(Note("similar_classes", f"counted as different classes: {_first_names(self.alike)}"))
         if self.single:
             lines.append(Note("single_row_classes", f"classes with only one row: {_first_names(self.single)}"))
 
-        if self.minus_one:
-            text = f"label -1 counts as a class ({self.minus_one:,} rows); if it means unlabeled, remove these rows"
-            lines.append(Note("label_minus_one", text))
         if self.disputed:
             text = f"duplicates have conflicting labels for {self.disputed:,} of the rows"
             lines.append(Note("conflicting_labels", f"{text}: the most frequent label is used"))
@@ -134,6 +130,12 @@ class DataSummary:
 
     def __str__(self) -> str:
         lines = [self.headline, *self.warnings()]
+        if self.alike:
+            lines.append(f"counted as different classes: {_first_names(self.alike)}")
+        if self.minus_one:
+            lines.append(
+                f"label -1 counts as a class ({self.minus_one:,} rows); if it means unlabeled, remove these rows"
+            )
         if self.unread:
             lines.append(f"columns that no model reads: {', '.join(self.unread)}")
         if self.unlabelled:
@@ -176,6 +178,7 @@ class DataSet:
         groups: The group of each item, such as a patient id, of shape (n,). None if the items are independent.
         blocks: The block in time of each certification item and -1 for the others, of shape (n,). None without times.
         logged: The cells of the reference model's logged outputs, of shape (n, columns), or None.
+        duplicates: The number of dropped duplicates by item id, if nobody has said whether they count.
 
     Examples:
         >>> data = coe.read_data("points.csv")
@@ -195,6 +198,7 @@ class DataSet:
     groups: NDArray[np.str_] | None = None
     blocks: IntArray | None = None
     logged: NDArray[Any] | None = None
+    duplicates: Mapping[str, int] | None = field(default=None, compare=False, repr=False)
 
     def __len__(self) -> int:
         return len(self.items)
@@ -294,7 +298,7 @@ def read_data(
     path: str | Path,
     *,
     label: str | None = None,
-    sample: Sample = "distinct",
+    sample: Sample | None = None,
     trained_on: Sequence[str | Path] = (),
     seed: int = 0,
     read_by: Sequence[Sequence[str]] = (),
@@ -311,7 +315,8 @@ def read_data(
             one subfolder of images per class.
         label: The label column. Needed only if it cannot be inferred.
         sample: With ``"distinct"``, duplicate rows count once. Use ``"traffic"`` for a sample of real requests:
-            duplicates then count, and each is assigned to a split independently.
+            duplicates then count, and each is assigned to a split independently. By default they count once, and
+            `coe.certify` raises an error if they could change its verdict.
         trained_on: Files with rows that a model was trained on. These rows are excluded from the data, because they
             would invalidate the certificate.
         seed: The seed for the splits. It is not used if the file has a `split` column or a `splits` array.
@@ -337,6 +342,9 @@ def read_data(
         points.csv: 3,000 rows of 8 numbers, 2 classes in column 'label'
         873 calibration, 1,469 certification, 658 test
     """
+    is_sample_stated = sample is not None
+    sample = sample or "distinct"
+
     path = Path(path)
     rows = read_rows(
         path,
@@ -377,6 +385,8 @@ def read_data(
     if sample == "distinct":
         once = _counted_once(content[kept], data)
         copies, disputed = len(kept) - len(once.rows), once.disputed
+        if copies and not is_sample_stated:
+            data = replace(data, duplicates=count_duplicates(content[kept], data.items, once.rows))
         data, kept = replace(data.rows(once.rows), y=once.labels, splits=once.splits), kept[once.rows]
     if not len(data):
         remedy = f"hold out {'whole groups' if group else 'labeled rows'} from training"
@@ -388,7 +398,12 @@ def read_data(
     elif not given:
         data = replace(data, splits=drawn_splits(content[kept], seed, groups=data.groups))
     by_class = dict(zip(rows.classes or (), np.bincount(rows.y[is_labelled]).tolist(), strict=False))
-    repeated = (repeated_id(name, cells, kept, np.maximum(data.y, 0)) for name, cells in rows.possible_ids.items())
+    possible_ids = rows.possible_ids.items()
+    repeated = (
+        repeated_id(name, cells, kept, np.maximum(data.y, 0))
+        for name, cells in possible_ids
+        if not is_category(name, is_feature=name in {*rows.features, *(column.name for column in rows.columns)})
+    )
     found = DataSummary(
         name=path.name,
         rows=len(rows.x),
@@ -415,7 +430,7 @@ def read_data(
         notes=rows.notes,
         labels=rows.labels,
         time=time or "",
-        sorted_by="" if rows.sorted_by == rows.group else rows.sorted_by,
+        sorted_by="" if given or rows.sorted_by == rows.group else rows.sorted_by,
     )
     return replace(data, found=found)
 
@@ -424,6 +439,13 @@ def positions_of(items: NDArray[np.str_], data: DataSet) -> IntArray:
     """Return the position of each of these ids in a data set that has all of them."""
     order = np.argsort(data.items)
     return order[np.searchsorted(data.items, items, sorter=order)]
+
+
+def count_duplicates(content: NDArray[np.str_], items: NDArray[np.str_], kept: IntArray) -> dict[str, int]:
+    """Return the number of dropped rows that repeat each kept one, by its item id. Those without any are left out."""
+    dropped = Counter(np.delete(content, kept).tolist())
+    item_of = dict(zip(content[kept].tolist(), items[kept].tolist(), strict=True))
+    return {item_of[key]: count for key, count in dropped.items() if key in item_of}
 
 
 def _counted_once(content: NDArray[np.str_], data: DataSet) -> CountedOnce:

@@ -11,8 +11,7 @@ from numpy.typing import ArrayLike, NDArray
 
 from coe.data.label_column import Cells, words
 from coe.data.labels import folded, spelled
-from coe.errors import InvalidInput, Problem, Remedy
-from coe.storage.proposed_keys import DataKeys
+from coe.errors import InvalidInput, Problem
 from coe.types import IntArray
 
 MIN_REPEATED = 0.05
@@ -24,6 +23,9 @@ _ID_WORDS = frozenset({"id", "ids", "uuid", "guid", "uid", "pid", "mrn"})
 _ENTITY = re.compile(
     "(account|author|client|conversation|customer|device|group|household|participant|patient|person|session|speaker|student|"
     "subject|user)(s|id|name)?"
+)
+_CATEGORY_WORDS = frozenset(
+    "cat category channel class country intent kind label lang language region source status topic type".split()  # noqa: SIM905
 )
 _NUMBER_WORDS = _ID_WORDS | {"code", "hash", "key", "name", "nbr", "no", "nr", "num", "number"}
 _CODE = re.compile(r"[A-Za-z]+[-_ ]?\d{2,}|(?=.*[a-fA-F])[0-9a-fA-F-]{16,}|\S+@\S+")
@@ -70,16 +72,6 @@ class RepeatedId:
     values: int
     rows: int
 
-    def warning(self, file: str) -> str:
-        """The warning, with the key for `coe.yaml`."""
-        return Remedy(
-            f"'{self.column}' looks like a repeated id: {self.values:,} values in {self.rows:,} rows. A "
-            "certificate assumes independent rows, and may be invalid if rows with the same id are correlated. "
-            "Declare the groups: ",
-            DataKeys(file=file, group=self.column),
-            ".",
-        )
-
 
 def names_entity(column: str) -> bool:
     """True for a name such as `patient`, `user_id` or `CustomerNo`, but not `patient_age`."""
@@ -91,6 +83,11 @@ def names_entity(column: str) -> bool:
 def names_id(column: str) -> bool:
     """True for a name such as `id`, `review_id` or `orderUuid`."""
     return bool(words(column) & _ID_WORDS)
+
+
+def is_category(column: str, *, is_feature: bool) -> bool:
+    """Return whether repeated values are ordinary: models read the column, or it is named like `category_id`."""
+    return not names_entity(column) and (is_feature or bool(words(column) & _CATEGORY_WORDS))
 
 
 def repeated_id(column: str, cells: Cells, rows: IntArray, labels: IntArray) -> RepeatedId | None:

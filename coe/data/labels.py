@@ -166,9 +166,13 @@ def softmax(logits: NDArray[Any]) -> Probabilities:
     return result
 
 
-def are_probabilities(values: NDArray[Any]) -> bool:
+MAX_SUM_ERROR = 0.05
+"""The distance from 1 at which a row's sum still comes from rounded probabilities, such as those in float16."""
+
+
+def are_probabilities(values: NDArray[Any], max_error: float = 1e-3) -> bool:
     """True where every row is a distribution: not negative, and with the sum 1."""
-    return bool((values >= 0).all() and (np.abs(values.sum(axis=1, dtype=np.float64) - 1) <= 1e-3).all())
+    return bool((values >= 0).all() and (np.abs(values.sum(axis=1, dtype=np.float64) - 1) <= max_error).all())
 
 
 class Scores:
@@ -180,7 +184,8 @@ class Scores:
     def probabilities(self, values: NDArray[Any]) -> Probabilities:
         """(items, classes): the values themselves, or their softmax."""
         if self._are_probabilities is None:
-            self._are_probabilities = are_probabilities(values)
+            max_error = MAX_SUM_ERROR if len(values) >= FEWEST_TO_TELL else 1e-3  # a few logits may come near 1
+            self._are_probabilities = are_probabilities(values, max_error)
         return values.astype(np.float32, copy=False) if self._are_probabilities else softmax(values)
 
 

@@ -96,14 +96,6 @@ def sorted_time_column(columns: Mapping[str, Cells]) -> str:
     return next((name for name, cells in columns.items() if _is_sorted_by(name, cells)), "")
 
 
-def describe_time_order(column: str) -> str:
-    """Return the warning about sorted rows, up to the place for its remedy."""
-    return (
-        f"The rows are sorted by '{column}', but are split at random. Rows from the same period are alike, so the "
-        "certificate may not hold later. To certify on the latest rows,"
-    )
-
-
 def _is_sorted_by(name: str, cells: Cells) -> bool:
     if len(cells) < _MIN_SORTED_TIMES or not (holds_dates(cells) or _holds_numeric_times(name, cells)):
         return False

@@ -22,7 +22,7 @@ from coe.deploy.ray_start import without_dashboard
 from coe.errors import Unavailable
 from coe.utils import private_api
 from coe.utils.capabilities import uses_private_apis
-from coe.utils.private_api import forget_serve_client, rejects_connection, stop_long_polls
+from coe.utils.private_api import disable_uv_upload, forget_serve_client, rejects_connection, stop_long_polls
 
 CONNECT_S = 60.0
 """Seconds that a cluster has to let a program of its machines in; a healthy one takes a second or two."""
@@ -52,6 +52,7 @@ print("\\n" + json.dumps(reply))
 
 def connect(address: str, within_s: float = CONNECT_S, *, runtime_env: dict[str, Any] | None = None) -> None:
     """Connect this process to the cluster at `address`. Raises `Unavailable` with the reason where that fails or takes longer."""
+    _keep_folder_local()
     settings = token_settings(address, min(within_s, ANSWER_S))
     if ray.is_initialized():
         raise Unavailable(other_connection(address))
@@ -79,6 +80,7 @@ def start_here() -> None:
     if ray.is_initialized():
         raise Unavailable(other_connection("a new cluster on this machine"))
 
+    _keep_folder_local()
     os.environ.update(private_settings())
 
     users = {name: value for name, value in os.environ.items() if name.startswith(PREFIX)}
@@ -88,6 +90,12 @@ def start_here() -> None:
 
     if not uses_private_apis():
         os.environ.update(settings)  # for `upload_as_driver`
+
+
+def _keep_folder_local() -> None:
+    """Under `uv run`, Ray would upload the current folder with its data and secrets. Only the user may ask for that."""
+    if os.environ.setdefault("RAY_ENABLE_UV_RUN_RUNTIME_ENV", "0") == "0":
+        disable_uv_upload()
 
 
 def upload_as_driver(folder: Path, excludes: list[str]) -> str:

@@ -37,6 +37,7 @@ class ClusterSetup:
     packages_bring_cuda: True if the Python packages include all the CUDA libraries that the models need.
     report_settings: the text of the file that lets `coe report` run on a node; empty for none.
     kubernetes: the options of the Kubernetes files.
+    needs_lasting_state: True if there is no rayservice.yaml unless the ledger outlives its pods.
     uses_hub: True if models come from the Hugging Face Hub.
     hub_token: the token that `ray up` brings to the nodes; None if no model needs one.
     trial: an instance type of which Ray's autoscaler may rent one more node, to measure it.
@@ -55,6 +56,7 @@ class ClusterSetup:
     packages_bring_cuda: bool = False
     report_settings: str = ""
     kubernetes: KubernetesSettings = field(default_factory=KubernetesSettings)
+    needs_lasting_state: bool = False
     uses_hub: bool = False
     hub_token: HubToken | None = None
     trial: Offer | None = None

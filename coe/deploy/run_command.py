@@ -66,6 +66,11 @@ def current_command(builder: str) -> RunCommand | None:
         return None
     if options["reload"] and not options["blocking"]:
         raise click.ClickException("The --non-blocking option conflicts with the --reload option.")
+    if options["runtime_env"] or options["runtime_env_json"]:
+        raise click.ClickException(
+            f"coe.serve:{builder} cannot apply --runtime-env or --runtime-env-json. Write `runtime_env` in a Serve "
+            f"config file with `import_path: coe.serve:{builder}`, and run that file."
+        )
 
     typed = {
         key: value for key, value in options.items() if context.get_parameter_source(key) != ParameterSource.DEFAULT

@@ -37,6 +37,7 @@ _PLACEHOLDER = re.compile(r"\{\w*\}|%[sd]")
 _SHELL_VARIABLES = {"_", "HOME", "LANG", "LOGNAME", "OLDPWD", "PATH", "PWD", "SHELL", "TERM", "TMPDIR", "USER"}
 _UNNAMED_KEYS = ("_modules", "_buffers", "_parameters")
 """The dicts in which torch keeps what users know as attributes."""
+_VALUE_OF = "the value of $"
 _CONTAINERS = (list, tuple, set, frozenset, dict)
 
 Reduce = Callable[[Any], Any]
@@ -56,6 +57,11 @@ class Capture:
     name: str
     description: str
     is_private: bool = False
+
+    @property
+    def is_secret(self) -> bool:
+        """Whether it is the value of a secret in the environment."""
+        return self.is_private and self.description.startswith(_VALUE_OF)
 
     def __str__(self) -> str:
         return f"`{self.name}` ({self.description})" if self.name else self.description
@@ -346,4 +352,4 @@ def _is_secret(variable: str) -> bool:
 def _variable_capture(name: str, variable: str) -> Capture:
     length = len(os.environ[variable])
     is_private = length >= MIN_VALUE_LENGTH and _is_secret(variable)
-    return Capture(name, f"the value of ${variable}, {length:,} character{'' if length == 1 else 's'}", is_private)
+    return Capture(name, f"{_VALUE_OF}{variable}, {length:,} character{'' if length == 1 else 's'}", is_private)

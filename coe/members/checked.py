@@ -11,7 +11,7 @@ import numpy as np
 from numpy.typing import NDArray
 
 from coe.data.images import BadPicture, is_intact
-from coe.data.labels import certain
+from coe.data.labels import MAX_SUM_ERROR, certain
 from coe.data.records import only_columns, texts_of
 from coe.errors import InvalidInput, Problem, model_location
 from coe.members.inputs import as_inputs
@@ -23,6 +23,8 @@ from coe.types import IntArray, Pool, Probabilities
 
 MAX_COPIED_GIB = 0.5
 """The size up to which a node loads a second copy of a model, to compare the two."""
+_EXACT_SUM_ERROR = 9e-4
+"""Just below the error that a table of predictions allows."""
 
 
 class _Plugin(Runner):
@@ -99,8 +101,9 @@ class Checked:
         return self.inner.compares_in_place or self.memory_gib() <= MAX_COPIED_GIB
 
     def inputs(self, batch: Batch) -> Batch:
-        """Return a batch as the inner runner gets it."""
-        return as_inputs(self._own_part(batch), self._pool)
+        """Return a batch as the inner runner gets it: an array of its own, which it may change in place."""
+        inputs = as_inputs(self._own_part(batch), self._pool)
+        return inputs.copy() if np.may_share_memory(inputs, batch) or not inputs.flags.writeable else inputs
 
     def _own_part(self, batch: Batch) -> Batch:
         if not self.columns:
@@ -108,7 +111,7 @@ class Checked:
         return texts_of(batch, self.columns[0]) if self._takes_one_text else only_columns(batch, self.columns)
 
     def predict(self, batch: Batch) -> Probabilities:
-        """Return probabilities of shape (n, classes), whose rows are not negative and sum to 1 within 0.001.
+        """Return probabilities of shape (n, classes), whose rows are not negative and sum to 1.
 
         A row of zeros abstains. With `only_answers`, a row of NaN is a missing vote.
         """
@@ -161,7 +164,7 @@ class Checked:
         if problem is not None:
             rule, found, remedy = problem
             raise InvalidInput(Problem(model_location(self._member), rule, found, remedy))
-        probs = outputs.astype(np.float32, copy=False)
+        probs = _normalized(outputs).astype(np.float32, copy=False)
         answers = reply.answers if self._threshold is None else self._threshold.answers(probs)
         if answers is not None:
             answers = self._own_answers(np.asarray(answers), probs)
@@ -228,20 +231,27 @@ def _in_parts(ask: Callable[[Any], BatchReply], items: Any, size: int) -> BatchR
     return join_replies([ask(items[start : start + size]) for start in range(0, len(items), size)])
 
 
+def _normalized(outputs: NDArray[Any]) -> NDArray[Any]:
+    """Scale the rows that were rounded to a sum of 1. The others keep their bits, on which fingerprints depend."""
+    sums = outputs.sum(axis=1, keepdims=True, dtype=np.float64)
+    is_rounded = (sums > 0) & (np.abs(sums - 1) > _EXACT_SUM_ERROR)
+    return outputs / np.where(is_rounded, sums, 1.0) if is_rounded.any() else outputs
+
+
 def _output_problem(outputs: NDArray[Any], shape: tuple[int, int], may_be_missing: bool) -> tuple[str, str, str] | None:
     """Return the rule, the value and the remedy for invalid probabilities. If `may_be_missing`, rows may be NaN."""
     if outputs.shape != shape:
         return f"must return shape {shape}: items, classes", str(outputs.shape), "check the last layer and the pool"
     if outputs.dtype.kind != "f":
         return "must return floating point probabilities", str(outputs.dtype), "return float32"
-    sums_to_one = np.abs(outputs.sum(axis=1, dtype=np.float64) - 1) <= 1e-3  # false for NaN and infinity
+    sums_to_one = np.abs(outputs.sum(axis=1, dtype=np.float64) - 1) <= MAX_SUM_ERROR  # false for NaN and infinity
     if sums_to_one.all() and not (outputs < 0).any():  # the usual case, without the passes below
         return None
     silent = ~outputs.any(axis=1) | (np.isnan(outputs).all(axis=1) & may_be_missing)
     for rule, bad, remedy in (
         ("must not return NaN or infinity", ~np.isfinite(outputs).all(axis=1), "check the inputs and the weights"),
         ("must not return negative probabilities", (outputs < 0).any(axis=1), "apply softmax"),
-        ("must return rows that sum to 1 (within 0.001)", ~sums_to_one, "apply softmax"),
+        (f"must return rows that sum to 1 (within {MAX_SUM_ERROR})", ~sums_to_one, "apply softmax"),
     ):
         bad = bad & ~silent
         if bad.any():

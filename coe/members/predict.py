@@ -10,7 +10,7 @@ from typing import Any
 import numpy as np
 from numpy.typing import ArrayLike, NDArray
 
-from coe.data.dataset import DataSet, content_hashes, drawn_splits
+from coe.data.dataset import DataSet, content_hashes, count_duplicates, drawn_splits
 from coe.data.groups import group_names
 from coe.data.integers import as_integers, integer_rule
 from coe.data.labels import certain, spelled
@@ -119,6 +119,7 @@ def predict(
             sample=data.sample,
             groups=data.groups,
             blocks=data.blocks,
+            duplicates=data.duplicates,
         )
 
     for column, member in enumerate(pool.members):
@@ -162,7 +163,7 @@ def predictions(
     labels: ArrayLike,
     rows: ArrayLike,
     *,
-    sample: Sample = "distinct",
+    sample: Sample | None = None,
     classes: Sequence[str] | None = None,
     prevalence: Mapping[str, float] | None = None,
     seed: int = 0,
@@ -179,7 +180,8 @@ def predictions(
         rows: The models' inputs (numbers or texts), or a key for each row. They identify duplicates, which are not
             independent evidence.
         sample: With ``"distinct"``, duplicate rows count once. Use ``"traffic"`` for a sample of real requests, in
-            which duplicates count.
+            which duplicates count. By default they count once, and `coe.certify` raises an error if they could change
+            its verdict.
         classes: The class names, in the order of the probability columns. The default is the sorted unique labels.
         prevalence: A mapping from class names to their fraction of production queries, if the rows have a different
             class distribution.
@@ -239,7 +241,10 @@ def predictions(
         sample="traffic",
         groups=None if groups is None else group_names(groups, len(right)),
     )
-    table = table if sample == "traffic" else table.distinct()
+    if sample != "traffic":
+        distinct = table.distinct()
+        kept = np.flatnonzero(np.isin(table.items, distinct.items))
+        table = replace(distinct, duplicates=None if sample else count_duplicates(content, table.items, kept))
     assert table.content is not None
     return replace(
         table, splits=drawn_splits(table.content, seed, groups=table.groups), prevalence=dict(prevalence or {})

@@ -1,4 +1,4 @@
-"""Data inside model files: names it for the user, and keeps withheld data from being deployed."""
+"""Data inside model files: names it for the user, and keeps rows and secrets from being deployed."""
 
 from __future__ import annotations
 
@@ -26,12 +26,21 @@ _SIGNS_OF_ROWS = {
 """Names of classes and attributes in files without a header."""
 
 
-def warn_of_captures(folder: Path, paths: Iterable[Path], stacklevel: int) -> None:
-    """Warn about each newly saved pickle below a folder that holds more than code and weights."""
+def check_saved_models(folder: Path, paths: Iterable[Path], stacklevel: int) -> None:
+    """Warn about each newly written pickle below a folder that holds more than code and weights.
+
+    Raises:
+        InvalidInput: One holds the value of a secret, so it must not be kept.
+    """
     for path in filter(_is_model_file, paths):
         name = path.relative_to(folder).as_posix()
-        if captures := stored_captures(pickles.plain_bytes(path), name):
-            message = f"{name} holds {_listed(captures)}, and is deployed with its model. To avoid that, {REMEDY}."
+        captures = stored_captures(pickles.plain_bytes(path), name) or []
+
+        if secrets := [capture for capture in captures if capture.is_secret]:
+            remedy = "read it inside the function, as `os.environ[NAME]` after `import os`, and save the project again"
+            raise InvalidInput(Problem(name, f"would hold {_listed(secrets)}, so nothing was saved", remedy=remedy))
+        if captures:
+            message = f"{name} holds {_listed(captures)}, which would be deployed with it. To avoid that, {REMEDY}."
             warnings.warn(message, stacklevel=stacklevel + 1)
 
 
@@ -44,30 +53,21 @@ def check_captures(project: ModelFiles, uploads: Iterable[Path], notify: Notify)
         notify: Receives one sentence per file.
 
     Raises:
-        InvalidInput: A file holds data or a secret, although the rows are withheld or `.coeignore` names the file.
+        InvalidInput: A file holds data or a secret, and `.coeignore` does not include it explicitly.
     """
     problems = []
     for path in filter(_is_model_file, uploads):
         captures = _captures_in(project.folder / path, path.as_posix())
         private = [capture for capture in captures if capture.is_private]
-        reason = _withheld_reason(project, path) if private else ""
 
-        if reason:
-            rule = f"holds {_listed(private)}, which may not be deployed because {reason}"
+        if private and not IgnoreFile(project.folder).includes(path):
             remedy = f"{REMEDY}; or, to deploy it as it is, add the line `!{path.as_posix()}` to {IGNORE}"
-            problems.append(Problem(path.as_posix(), rule, remedy=remedy))
+            problems.append(Problem(path.as_posix(), f"holds {_listed(private)}, and is not deployed", remedy=remedy))
         elif captures:
             notify(f"{path.as_posix()} is deployed with {_listed(captures)}.")
 
     if problems:
         raise InvalidInput(problems)
-
-
-def _withheld_reason(project: ModelFiles, path: PurePath) -> str:
-    is_included = IgnoreFile(project.folder).includes(path)
-    if is_included is None:
-        return project.list_data().withheld_reason
-    return "" if is_included else f"{IGNORE} excludes it"
 
 
 def _is_model_file(path: PurePath) -> bool:

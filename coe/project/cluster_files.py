@@ -86,6 +86,7 @@ def write_files(
         report_settings=report_settings,
         trial=trial,
         kubernetes=settings.kubernetes,
+        needs_lasting_state="ledger_volume" not in settings.kubernetes.model_fields_set,
         hub_token=needed_token(_downloaded_models(project, plan), project.folder),
     )
     clients = None if beside is None else files.read(beside, BearerTokens)

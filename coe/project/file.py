@@ -129,15 +129,19 @@ class Data(ExtendedModel):
     if the data has only integers and float32 would make a torch module fail or change its outputs.
     """
     sample: Literal["distinct", "traffic"] = "distinct"
-    """With `traffic`, the rows are a sample of real traffic, so duplicates count. Otherwise they count once."""
+    """With `traffic`, the rows are a sample of real traffic, so duplicates count. With `distinct`, they count once.
+    The key is required if that could decide whether a cascade passes.
+    """
     trained_on: Annotated[tuple[str, ...], BeforeValidator(as_tuple)] = ()
     """Training data files; rows that appear in them are excluded."""
     group: str | None = None
     """Column (or NPZ array) that groups dependent rows, such as `patient_id`. Each group stays in one split, and the
-    certificate holds for new groups. By default, rows are assumed independent.
+    certificate holds for new groups. It is required if an ID repeats; `null` declares the rows independent.
     """
     time: str | None = None
-    """Column of each row's date or time. The latest rows then certify, in consecutive blocks."""
+    """Column of each row's date or time. The latest rows then certify, in consecutive blocks. It is required if the
+    rows are sorted by date; `null` splits them at random.
+    """
     classes: Annotated[tuple[str, ...], BeforeValidator(_classes)] = ()
     """Class names in the order of the models' outputs, if their files have none. The default is the sorted labels."""
     tensors: Annotated[tuple[InputTensor, ...], BeforeValidator(as_tuple)] = ()
@@ -203,9 +207,10 @@ class ServiceSettings(FrozenModel):
     """Container image that you build from the generated `Dockerfile`, such as `registry.example.com/team/shop`. Nodes
     then download no packages. Without a tag or digest, it gets a tag that changes with its content.
     """
-    self_check: bool = True
-    """Deploy up to 32 rows of the data with each local model, and alert if a new replica's outputs differ from the
-    certified ones. Synthetic inputs replace the rows if `.coeignore` names the data.
+    self_check: bool | Literal["rows"] = True
+    """Each new replica answers up to 32 inputs, and does not start if it changes confident answers. The inputs are rows
+    of the data, but synthetic in cluster folders, images and buckets, unless this is `rows`. They are always synthetic
+    if `.coeignore` names the data.
     """
     host: str = "127.0.0.1"
     """Address to listen on. `0.0.0.0` requires tokens, and is the default for a cluster with several routers."""
@@ -221,9 +226,9 @@ class ServiceSettings(FrozenModel):
         ScalingSettings | None, BeforeValidator(_scaling, json_schema_input_type=ScalingSettings | bool | None)
     ] = None
     """Autoscaling; off by default. `true` turns it on with the default settings."""
-    degraded: Literal["answer", "reject"] = "answer"
-    """If a model that a query needs is down or late: `answer` with the other models' flagged answer, which the
-    certificate does not cover, or `reject` with 503.
+    degraded: Literal["answer", "reject"] = "reject"
+    """If a model that a query needs is down or late: `reject` it with 503, or `answer` with the other models' guess,
+    which is flagged, and which the certificate does not cover.
     """
     slow_calls: Literal["abandon", "wait"] = "wait"
     """If a call to the last tier takes longer than the SLO: `wait` until the request's timeout, or `abandon` the call, so
@@ -330,11 +335,12 @@ class ProjectFile(FrozenModel):
     """
     moderation: ModerationMap | None = None
     """The labels that flag a text at `/v1/moderations`, each with one or more of OpenAI's categories or with `other`:
-    `{toxic: harassment, spam: other}`. By default, every label flags. `{}` turns the route off.
+    `{toxic: harassment, spam: other}`. Without a map, the route is off, unless all labels are such categories.
     """
     long_texts: Literal["truncate", "reject", "windows"] = "truncate"
     """What a transformer does with a text beyond its token limit. `reject` refuses it before any model runs. `windows`
-    scores up to 32 overlapping parts, and takes each label's highest score.
+    scores up to 32 overlapping parts, and takes each label's highest score. It is the default with `multi_label` or
+    `moderation`; a moderation model without a threshold gets `reject`.
     """
     preprocessing: Preprocessing = "fast"
     """How image files are decoded and resized for all models. `standard` is slower, and a few answers may differ."""

@@ -116,7 +116,7 @@ def named_offers(file: ProjectFile, prices: Prices) -> list[Offer]:
 def offer_warnings(file: ProjectFile, available: Sequence[Offer], planned: Sequence[Offer]) -> Iterator[Note]:
     """Yield warnings about planned GPUs that are not free, retired types, doubtful prices and unused keys."""
     catalog = catalog_of(file)
-    yield from doubtful_price_notes(available, planned, catalog)
+    yield from doubtful_price_notes(available, catalog)
     yield from with_code("setting_unused", unused_key_warnings(file, [*available, *planned], catalog))
     yield from with_code("sites_unlinked", unlinked_site_warnings(file.sites, available))
 

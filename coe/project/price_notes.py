@@ -19,22 +19,12 @@ _MIN_PRICE_RATIO = {"on_demand": 0.25, "reserved": 0.25, "spot": 0.05}
 """The plausible multiples of the on-demand list price. Regions and commitments stay within them."""
 
 
-def doubtful_price_notes(available: Sequence[Offer], planned: Sequence[Offer], catalog: Catalog) -> Iterator[Note]:
-    """Yield a warning for each own price that is far from the list's, and for each planned spot type at a discount."""
+def doubtful_price_notes(available: Sequence[Offer], catalog: Catalog) -> Iterator[Note]:
+    """Yield a warning for each own price that is far from the list's."""
     for offer in filter(has_unsourced_price, available):
         list_usd = _list_usd_per_hour(offer, catalog)
         if list_usd and offer.market in _MIN_PRICE_RATIO and not _is_plausible(offer, offer.usd_per_hour / list_usd):
             yield Note("price_far_from_list", _describe_far_price(offer, list_usd))
-
-    for offer in planned:
-        if offer.market == "spot" and (discount := discount_of(offer)):
-            list_usd = round(offer.usd_per_hour / (1 - discount), 6)
-            yield Note(
-                "discount_on_spot",
-                f"`prices.discount` also lowers the spot price of {name_of(offer)}, from ${list_usd:.4g} to "
-                f"${offer.usd_per_hour:.4g} per hour. Savings plans and commitments do not cover spot instances. "
-                f"Write the price that you pay in `machines`, as in `{flow_yaml({name_of(offer): list_usd})}`.",
-            )
 
 
 def unused_key_warnings(file: ProjectFile, offers: Sequence[Offer], catalog: Catalog) -> Iterator[str]:

@@ -186,7 +186,6 @@ def _deployment_lines(guarantee: str, latency: str) -> list[str]:
         f"promise: {{{guarantee}, p99: {latency}, load: {{mean: 30/s, peak: 100/s}}}}",
         "service:",
         "  scaling: {max_cost: 3x}  # autoscale, up to 3 times the planned peak's rent",
-        "  degraded: reject         # 503 if a model is down; or answer, uncertified",
         "  kubernetes: {protect_head: true, budget_controller: true, prefer_one_zone: true}",
     ]
 

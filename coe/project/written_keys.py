@@ -13,8 +13,13 @@ CONTEXTUAL_KEYS = (
     "service.host",  # these three follow the running cluster
     "service.port",
     "service.route_prefix",
-    "service.degraded",  # these two are questions, which a tip asks until the user has answered
-    "service.kubernetes.eks_auto_mode",
+    "service.kubernetes.eks_auto_mode",  # a question, which a tip asks until the user has answered
+    "service.kubernetes.ledger_volume",  # `null` accepts the loss of the ledger
+    "data.sample",  # without these four, coe refuses data for which they matter
+    "data.group",
+    "data.time",
+    "data.dtype",
+    "long_texts",  # follows `multi_label` and `moderation`
 )
 """The keys without a fixed default. Any value that is written for them is a decision."""
 

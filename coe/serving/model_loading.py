@@ -12,8 +12,9 @@ from coe.cluster.labels import simulated_device
 from coe.cost import rentals
 from coe.cost.capacity import decoding_threads
 from coe.cost.machines import HERE
+from coe.errors import Unavailable
 from coe.members.base import Checked, blank_batch, make_runner
-from coe.members.checks.self_check import UnreadableSample, run_self_check, sample_file
+from coe.members.checks.self_check import FailedSelfCheck, UnreadableSample, run_self_check, sample_file
 from coe.members.devices.assignment import CPU, Device, is_out_of_memory, own_code_problem, placed_on, unusable
 from coe.members.devices.host_memory import release_freed_memory
 from coe.serving.batch_executor import error_line, is_gpu_error
@@ -119,6 +120,7 @@ def check_outputs(runner: Checked, pool: Pool, placement: Placement, base_dir: s
 
     Raises:
         InvalidInput: No stored outputs confirm the model, and it differs from its library's pipeline.
+        Unavailable: It changes confident answers.
     """
     alert = _run_self_check(runner, pool, placement, base_dir, device)
 
@@ -132,6 +134,12 @@ def _run_self_check(runner: Checked, pool: Pool, placement: Placement, base_dir:
     on_gpu = device is None or bool(device.gpu)
     try:
         difference = run_self_check(pool.member(placement.member), runner.ask, Path(base_dir or "."), on_gpu=on_gpu)
+    except FailedSelfCheck as error:
+        raise Unavailable(
+            f"{placement.member} failed its self-check on {placement.node_type}, so it does not start: {error}. "
+            "Compare the node's package versions with yours, or use another instance type. To serve it as it is, write "
+            "`service: {self_check: false}`"
+        ) from None
     except UnreadableSample as error:
         alert = f"{placement.member} could not run its self-check on {placement.node_type}: {error}."
     else:

@@ -19,7 +19,10 @@ ModelT = TypeVar("ModelT", bound=FrozenModel)
 
 _KEY_MARKER = "[key]"
 """The last part of a pydantic error's location if the error is about a mapping's key instead of its value."""
-_NAME_RULE = "may contain only ASCII letters, digits and _ . + - /, and must begin with a letter or digit"
+_NAME_RULE = (
+    "may contain only ASCII letters, digits and _ . + - /, and must begin with a letter or digit; "
+    "no part after a slash may be empty or have only dots"
+)
 _MAX_VALUE_CHARS = 80
 
 

@@ -25,7 +25,8 @@ MISSING_VOTE = -1
 ABSTAINED = -2
 """The answer of a member that was asked and billed, and whose output holds no answer: it agrees with nobody."""
 
-NAME = r"^[A-Za-z0-9][A-Za-z0-9_.+\-/]*$"
+NAME = r"^[A-Za-z0-9][A-Za-z0-9_.+\-]*(/\.*[A-Za-z0-9_+\-][A-Za-z0-9_.+\-]*)*$"
+"""Names become paths, so no part between slashes is empty or has only dots."""
 Name = Annotated[str, Field(pattern=NAME, max_length=100)]
 Fraction = Annotated[float, Field(ge=0, le=1)]
 OpenFraction = Annotated[float, Field(gt=0, lt=1)]

@@ -38,7 +38,9 @@ class KubernetesSettings(FrozenModel):
     it requires permission to create a Role.
     """
     ledger_volume: LedgerVolume | None = None
-    """A volume on which a classifier service's ledger outlives its pods."""
+    """A volume on which a classifier service's ledger outlives its pods. Without it or a bucket in `ledger.parquet`,
+    no `rayservice.yaml` is written. `null` accepts that each upgrade deletes the ledger.
+    """
     restricted: bool = True
     """Run as user 1000 without privileges, as the Pod Security Standard `restricted` requires. Write `false` for an
     image that must run as root.

@@ -42,6 +42,7 @@ PRIVATE_NAMES = {
     ),
     "find_node_ids": "ray._private.services:find_node_ids",
     "init_grpc_channel": "ray._private.grpc_utils:init_grpc_channel",
+    "uploads_under_uv": "ray._private.ray_constants:RAY_ENABLE_UV_RUN_RUNTIME_ENV",
     "ray_command_line": "ray.scripts.scripts:cli",
     # Cluster state and uploads
     "GetClusterStatusReply": "ray.core.generated.autoscaler_pb2:GetClusterStatusReply",
@@ -233,6 +234,14 @@ def forget_serve_client() -> None:
     """
     if "ray.serve" in sys.modules:
         __getattr__("set_serve_client")(None)
+
+
+@_precaution
+def disable_uv_upload() -> None:
+    """Keep `ray.init` from uploading the current folder under `uv run`. Ray has read its variable on import."""
+    __getattr__("uploads_under_uv")
+    module, _, name = PRIVATE_NAMES["uploads_under_uv"].partition(":")
+    setattr(import_module(module), name, False)
 
 
 @_precaution

@@ -1,4 +1,4 @@
-"""Protection of a service on localhost, which has no tokens, from web pages in the user's browser.
+"""Protection of a service on localhost, which has no tokens, from web pages and from forwarded requests.
 
 All functions expect headers with lowercase names.
 """
@@ -17,12 +17,19 @@ MULTIPART = "multipart/form-data"
 FORM_CONTENT_TYPES = ("text/plain", MULTIPART)
 """The content types with which an HTML form can send JSON to any URL."""
 
+_ALLOW_REMOTE = "add `tokens` or `anyone: true` to `service.access`"
+_LOOPBACK = re.compile(r"(::ffff:)?127(\.\d+){3}|::1|")
+
 
 def web_page_rejection(method: str, headers: Mapping[str, str], *, accepts_uploads: bool = False) -> Rejection | None:
-    """Return a rejection with status 403 or 415 if a web page may have sent the request, and otherwise None.
+    """Return a rejection with status 403 or 415 if a web page or a proxy may have sent the request, or else None.
 
     With `accepts_uploads`, programs may send multipart forms.
     """
+    # A proxy on this machine would make every remote client look local.
+    if "forwarded" in headers or _is_remote(headers.get("x-forwarded-for", "")):
+        return Rejection(403, f"without tokens, this service accepts no forwarded requests; {_ALLOW_REMOTE}", {})
+
     # A page whose domain resolves to this machine (DNS rebinding) has the right origin, but the wrong host.
     host = headers.get("host", "localhost")
     if not LOCAL_HOST.fullmatch(host):
@@ -45,6 +52,11 @@ def web_page_rejection(method: str, headers: Mapping[str, str], *, accepts_uploa
         return Rejection(415, "send JSON as Content-Type: application/json", {})
 
     return None
+
+
+def _is_remote(forwarded_for: str) -> bool:
+    """Return whether `X-Forwarded-For` names another machine. Ray Serve's own HAProxy adds the local address."""
+    return not all(_LOOPBACK.fullmatch(address.strip()) for address in forwarded_for.split(","))
 
 
 def is_from_browser(headers: Mapping[str, str]) -> bool:

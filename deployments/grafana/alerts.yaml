@@ -71,7 +71,7 @@ groups:
         labels: {severity: critical}
         annotations:
           summary: '{{ $value | printf "%.3g" }} queries/s get the answer of a tier that had escalated them'
-          description: "A later tier is down or late. For 503 instead, set service.degraded to reject. Next: coe doctor"
+          description: "A later tier is down or late. For 503 instead, remove service.degraded. Next: coe doctor"
       - alert: CoeAnswersDegraded
         expr: |
           sum by (cluster, namespace, job, service) (

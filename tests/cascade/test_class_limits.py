@@ -27,7 +27,7 @@ def found(cascade: coe.Cascade, predictions: PredictionTable) -> float:
 @pytest.mark.slow
 def test_search_finds_a_cascade_that_meets_a_recall_target() -> None:
     predictions = table()
-    usual = coe.certify(coe.search(predictions, COSTS, "large", max_loss=0.04), predictions)
+    usual = coe.certify(coe.search(predictions, COSTS, "large", max_loss=0.04, max_class_loss=None), predictions)
     front = coe.search(predictions, COSTS, "large", max_loss=0.04, max_class_loss={"fraud": 0.05})
     careful = coe.certify(front, predictions)
     assert found(usual, predictions) < 0.8, "accurate enough on the whole"

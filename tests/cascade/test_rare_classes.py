@@ -36,7 +36,7 @@ def table(rare: int, found: float = 0.0) -> PredictionTable:
 
 def test_model_with_collapsed_recall_is_rejected() -> None:
     predictions = table(60)
-    front = coe.search(predictions, COSTS, reference="large", max_loss=0.02)
+    front = coe.search(predictions, COSTS, reference="large", max_loss=0.02, max_class_loss=None)
     assert "never" not in front.chosen.cascade.members
     assert "Rejected: never. It is cheaper per call, but correctly classifies only 0 of the " in str(front)
     cascades = certify_all(front, predictions)
@@ -73,9 +73,19 @@ def test_certification_detects_collapsed_recall_that_the_search_missed() -> None
 @pytest.mark.parametrize(("rare", "found"), [(4, 0.0), (300, 0.8)], ids=["too few rows to tell", "most are found"])
 def test_model_without_conclusive_collapse_is_proposed(rare: int, found: float) -> None:
     predictions = table(rare, found)
-    cascade = coe.certify(coe.search(predictions, COSTS, reference="large", max_loss=0.03), predictions)
+    front = coe.search(predictions, COSTS, reference="large", max_loss=0.03, max_class_loss=None)
+    cascade = coe.certify(front, predictions)
     assert cascade.members == ("never",)
     assert "Rejected" not in cascade.explain()
+
+
+def test_a_rare_class_gets_a_limit_by_default() -> None:
+    predictions = table(300, 0.8)
+
+    cascade = coe.certify(coe.search(predictions, COSTS, reference="large", max_loss=0.03), predictions)
+
+    assert cascade.members == ("sure",)
+    assert [limit.name for limit in cascade.certificate.classes] == ["fraud"]
 
 
 @pytest.mark.parametrize(

@@ -88,8 +88,7 @@ def test_later_tiers_receive_only_escalated_rows(
 ) -> None:
     x, _ = digits
     asked: dict[str, int] = {}
-    with pytest.warns(UserWarning, match="rows of X"):
-        watched = pickle.loads(pickle.dumps(model))
+    watched = pickle.loads(pickle.dumps(model))
     predict_one = inference.predict_one
 
     def counting(estimator: Any, name: str, classes: Any, rows: Any) -> Any:

@@ -95,14 +95,13 @@ def test_polars_equals_pandas():
     np.testing.assert_array_equal(model.predict_proba(frame), cascade().fit(X, Y).predict_proba(X))
 
 
-def test_a_pickle_has_rows_only_with_a_warning():
+def test_a_pickle_has_no_rows():
     x = X.assign(account=[f"ACCOUNT-{row}" for row in range(len(X))])
     model = copy.deepcopy(cascade().fit(x, Y, groups=x["account"]))
-    with pytest.warns(UserWarning, match=r"rows of X.*drop_rows\(\)"):
-        assert b"ACCOUNT-" in pickle.dumps(model)
 
     answers = model.predict(x)
-    content = pickle.dumps(model.drop_rows())
+    content = pickle.dumps(model)
+    assert model._held_back is not None
     assert b"ACCOUNT-" not in content
     np.testing.assert_array_equal(pickle.loads(content).predict(x), answers)
 

@@ -28,7 +28,7 @@ def test_a_weak_reference_is_compared_with_the_expensive_estimator():
     x = rows[["small", "large"]]
     y = (rows.label == "fraud").astype(int)
     pairs = [("small", reading("small")), ("large", reading("large", class_weight="balanced"))]
-    model = coe.CascadeClassifier(pairs, costs=COSTS, random_state=0)
+    model = coe.CascadeClassifier(pairs, max_class_loss=None, costs=COSTS, random_state=0)
 
     with pytest.warns(UserWarning, match="misses|cheapest") as caught:
         model.fit(x, y)
@@ -45,8 +45,9 @@ def test_sorted_rows_are_certified_in_blocks_and_saved_with_their_times(tmp_path
     pairs = [("small", reading("a")), ("large", reading("a"))]
     model = coe.CascadeClassifier(pairs, reference="large", costs=COSTS, random_state=0)
 
-    with pytest.warns(UserWarning, match="pass time='day'"):
+    with pytest.raises(ValueError, match="pass time='day'"):
         model.fit(x, y)
+    assert not model.set_params(time=False).fit(x, y).certificate_.blocks
     model.set_params(time="day").fit(x, y)
 
     assert len(model.certificate_.blocks) == 10

@@ -25,12 +25,13 @@ def classifier(**options):
     return coe.CascadeClassifier(estimators, **(defaults | options))
 
 
-def test_frequent_rows_are_trained_on_with_the_option_that_the_warning_names():
-    with pytest.warns(UserWarning, match=r"distinct rows among 6,000.*left out of training.*pass sample='traffic'"):
-        default = classifier().fit(*traffic(0))
+def test_frequent_rows_are_trained_on_with_the_option_that_the_error_names():
+    with pytest.raises(ValueError, match=r"distinct rows among 6,000.*pass sample='traffic'"):
+        classifier().fit(*traffic(0))
+    distinct = classifier(sample="distinct").fit(*traffic(0))
     with_option = classifier(sample="traffic").fit(*traffic(0))
 
-    assert default.score(*traffic(1)) < 0.9
+    assert distinct.score(*traffic(1)) < 0.9
     assert with_option.score(*traffic(1)) >= 0.98
 
 

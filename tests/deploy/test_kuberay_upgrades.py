@@ -122,8 +122,5 @@ def test_the_old_cluster_stays_until_it_has_exported_its_ledger():
     assert not any("deletes the ledger" in note for note in exporting.notes)
 
 
-def test_a_ledger_that_an_upgrade_would_delete_is_noted():
-    files = generated_files(PLAN)
-
-    assert "rayClusterDeletionDelaySeconds" not in files.service["spec"]
-    assert any("deletes the ledger" in note and "service.ledger.parquet" in note for note in files.notes)
+def test_without_a_lasting_ledger_the_old_cluster_is_deleted_at_once():
+    assert "rayClusterDeletionDelaySeconds" not in generated_files(PLAN).service["spec"]

@@ -52,19 +52,21 @@ def changed(model, **fields):
 
 
 @pytest.mark.parametrize(
-    ("settings", "warning"),
+    ("settings", "is_written"),
     [
-        ({}, "each restart of the head pod, deletes the ledger"),
-        ({"ledger": LedgerLimits(parquet="/mnt/ledgers")}, "unless you mount a volume at /mnt/ledgers"),
-        ({"ledger": LedgerLimits(parquet="s3://ledgers/shop")}, None),
-        ({"kubernetes": {"ledger_volume": {"claim": "ledgers"}}}, None),
+        ({}, False),
+        ({"ledger": LedgerLimits(parquet="/mnt/ledgers")}, False),
+        ({"ledger": LedgerLimits(parquet="s3://ledgers/shop")}, True),
     ],
-    ids=["nothing", "a folder in the pod", "a bucket", "a volume"],
+    ids=["nothing", "a folder in the pod", "a bucket"],
 )
-def test_a_ledger_that_would_go_with_its_pod_gets_a_warning(settings, warning):
-    notes = [note for note in generate(**settings).notes if note.startswith("rayservice.yaml") and "ledger" in note]
+def test_a_ledger_that_would_go_with_its_pod_gets_no_manifest(settings, is_written):
+    config = serve_config(PLAN, ledger_dir="~/.coe/example/ledger", access=Access(anyone=True), **settings)
 
-    assert [warning in note for note in notes] == ([] if warning is None else [True])
+    files = cluster_files(PLAN, config, replace(SETUP, needs_lasting_state=True))
+
+    assert ("rayservice.yaml" in files.texts) == is_written
+    assert any("deletes the bill" in note for note in files.notes) != is_written
 
 
 def test_an_existing_claim_is_mounted_only_where_routers_run():

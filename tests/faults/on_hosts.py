@@ -85,7 +85,7 @@ timings:
 cascade: [{ask: first, answer_if: confidence >= 0.999}, large]
 placement: {first: edge, large: m6i.large}
 promise: {accuracy: within 10% of large, p99: 2 s, load: 30/s}
-service: {host: 0.0.0.0, access: {anyone: true}}
+service: {degraded: answer, host: 0.0.0.0, access: {anyone: true}}
 """
 NETS = """
 import torch

@@ -9,8 +9,9 @@ import pytest
 import torch
 from onnxruntime.quantization import quantize_dynamic
 
+from coe.errors import InvalidInput
 from coe.members.base import Runner
-from coe.members.checks.batch_effects import batch_effect_notes
+from coe.members.checks.batch_effects import check_batch_effects
 from coe.members.devices.assignment import CPU
 from coe.members.devices.fitness import RUNS, graph_fitness
 from coe.members.shorthand import member_from
@@ -131,9 +132,11 @@ def test_an_unfit_model_gets_a_gpu_only_by_its_placement(tmp_path, is_pinned):
     assert "gpu_unfit" in [note.code for note in check.notes]
 
 
-@pytest.mark.parametrize(("name", "codes"), [("time first", ["batch_dependent_model"]), ("gru", [])])
-def test_a_network_that_mixes_the_rows_of_a_batch_gets_a_warning(name, codes, tmp_path):
-    assert [note.code for note in batch_effect_notes(*model_of(name, tmp_path), X)] == codes
+def test_a_network_that_mixes_the_rows_of_a_batch_is_refused(tmp_path):
+    check_batch_effects(*model_of("gru", tmp_path), X)
+
+    with pytest.raises(InvalidInput, match="must answer a row alike in every batch"):
+        check_batch_effects(*model_of("time first", tmp_path), X)
 
 
 def test_a_custom_runner_still_reports_a_tensor_through_left_on_cpu():

@@ -147,15 +147,23 @@ def test_stated_memory_has_no_effect_on_a_hosted_model(write):
     assert not list(unused_key_notes(file, plan))
 
 
+def test_a_discount_leaves_spot_prices_alone(write):
+    machines = ["aws/g6.xlarge", "aws/g6.xlarge-spot"]
+    on_demand, spot = (offer.usd_per_hour for offer in coe.machines(machines).offers)
+
+    offers = offers_in(write(machines=str(machines), prices="{discount: 30%}", promise=SPOT))
+
+    assert [offer.usd_per_hour for offer in offers] == pytest.approx([0.7 * on_demand, spot])
+
+
 @pytest.mark.parametrize(
     ("keys", "code"),
     [
         ({"machines": "[{aws/g6.xlarge: 4}]"}, "price_far_from_list"),
         ({"machines": "[{aws/g6.xlarge: 587}]"}, "price_far_from_list"),
         ({"machines": "[{aws/p4d.24xlarge: 1}]"}, "price_far_from_list"),
-        ({"machines": "[aws/g6.xlarge-spot]", "prices": "{discount: 55%}", "promise": SPOT}, "discount_on_spot"),
     ],
-    ids=["a count", "per month", "too low", "discounted spot"],
+    ids=["a count", "per month", "too low"],
 )
 def test_the_remedy_for_a_doubtful_price_gives_the_list_price(write, keys, code):
     (note,) = warnings_in(write(**keys))

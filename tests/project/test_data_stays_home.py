@@ -196,7 +196,8 @@ def test_the_search_finds_rows_until_they_are_ignored(tmp_path, monkeypatch):
     publish_everything(folder, outside, monkeypatch)
     marked = marked_files(outside)
 
-    assert marked["upload-0.zip"] == marked["cluster/project/coe-self-check/large.json"] == {STORED, CARD, BIRTHDAY}
+    assert marked["upload-0.zip"] == {STORED, CARD, BIRTHDAY}
+    assert marked["cluster/project/coe-self-check/large.json"] == {STORED}, "synthetic inputs have the real category"
     examples = [column.example for column in coe.open(folder).plan().pool.columns]
     assert examples == ["word", f"{STORED}-inc", 5 * 10**15, "2024-03-01 00:00"], "only a category is real"
 
@@ -223,7 +224,7 @@ class Scaler:
         return rows / self.table.a.std()
 """
 NOTEBOOK = """
-import os, numpy as np, torch, coe, features
+import os, sys, numpy as np, torch, coe, features
 
 def closure(module):
     return lambda rows: module.scale(rows)
@@ -248,12 +249,15 @@ for name, preprocess in {
     "method": features.Scaler(df).apply,
     "environment": lambda rows: rows * bool(token),
 }.items():
-    coe.Project.create(
-        name, models={"large": trained(Net(3, 2)), "unused": trained(Unused(3, 2))}, data=(x, (x[:, 0] > 0) * 1),
-        preprocess={"large": preprocess}, cascade=["large"], machines=["aws/c7i.large"],
-        promise={"accuracy": "within 5% of large", "p99": "2 s", "load": "5/s"},
-        timings={"large": {"core": {1: "1 ms"}}, "unused": {"core": {1: "9 ms"}}},
-    )
+    try:
+        coe.Project.create(
+            name, models={"large": trained(Net(3, 2)), "unused": trained(Unused(3, 2))}, data=(x, (x[:, 0] > 0) * 1),
+            preprocess={"large": preprocess}, cascade=["large"], machines=["aws/c7i.large"],
+            promise={"accuracy": "within 5% of large", "p99": "2 s", "load": "5/s"},
+            timings={"large": {"core": {1: "1 ms"}}, "unused": {"core": {1: "9 ms"}}},
+        )
+    except coe.InvalidInput as error:
+        print(error, file=sys.stderr)
 """
 
 
@@ -288,18 +292,16 @@ def test_saved_code_leaves_unread_variables_and_unplanned_models_at_home(noteboo
     [
         ("variable", "`df` (a table of 700 rows x 2 columns)"),
         ("method", "`Scaler.table` (a table of 700 rows x 2 columns)"),
-        ("environment", "`token` (the value of $DB_PASSWORD, 25 characters)"),
     ],
 )
 def test_captured_data_is_named_and_obeys_the_ignore_file(notebook, tmp_path, monkeypatch, name, capture):
     folder, pickle = notebook[0] / name, "saved-models/large.preprocess.pkl"
     assert f"{pickle} holds {capture}" in notebook[1]
 
-    (folder / ".coeignore").write_text("saved-data/\n")
     refusal = attempt(folder, "plan", "--write", tmp_path / "cluster")
     monkeypatch.setattr(rollout, "upload", pytest.fail)
     project = coe.open(folder)
-    with pytest.raises(coe.InvalidInput, match="may not be deployed"):
+    with pytest.raises(coe.InvalidInput, match="is not deployed"):
         rollout.packages(project, "cluster", file_references(project.plan()), print)
 
     assert (refusal.exit_code, os.listdir(tmp_path)) == (2, [])
@@ -308,12 +310,17 @@ def test_captured_data_is_named_and_obeys_the_ignore_file(notebook, tmp_path, mo
     assert STORED not in refusal.stderr + notebook[1]
     assert rollout.packages(project, "local", file_references(project.plan()), print)
 
-    for patterns in (f"saved-data/\n!{pickle}", ""):
+    for patterns in (f"saved-data/\n!{pickle}", f"!{pickle}"):
         (folder / ".coeignore").write_text(patterns)
         written = run(folder, "plan", "--write", tmp_path / "cluster")
         assert f"{pickle} is deployed with {capture}" in " ".join(written.stderr.split())
         assert "no rows" not in written.stdout + written.stderr
         assert marked_files(tmp_path / "cluster") == {f"project/{pickle}": {STORED}}
+
+
+def test_a_secret_is_not_saved(notebook):
+    assert "would hold `token` (the value of $DB_PASSWORD, 25 characters), so nothing was saved" in notebook[1]
+    assert marked_files(notebook[0] / "environment") == {}
 
 
 def test_rows_inside_a_file_without_a_header_are_named(tmp_path):

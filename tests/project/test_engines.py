@@ -340,7 +340,9 @@ def test_cluster_files_name_an_api_key_without_holding_it(tmp_path, monkeypatch)
     monkeypatch.setenv("GUARD_KEY", "not-for-files")
     with running_guard() as (_, address):
         large = address | SERVERS | {"key": "GUARD_KEY"}
-        project = guarded_project(tmp_path / "project", large, service={"access": {"anyone": True}})
+        project = guarded_project(
+            tmp_path / "project", large, service={"access": {"anyone": True}, "kubernetes": {"ledger_volume": None}}
+        )
         notes = write_cluster_files(project, tmp_path / "cluster")
 
     service = next(yaml.safe_load_all((tmp_path / "cluster/rayservice.yaml").read_text()))

@@ -35,15 +35,14 @@ def project(folder: Path, patients: int, data: str) -> coe.Project:
 
 
 @pytest.mark.slow
-def test_the_key_that_the_warning_names_works_when_copied(tmp_path: Path) -> None:
-    (warning,) = [each for each in project(tmp_path, 20, "visits.csv").check().warnings if "patient_id" in each]
-    assert "20 values in 1,000 rows" in warning
-    said = str(project(tmp_path, 20, re.findall(r"`data: (.*)`", warning)[0]).check())
+def test_the_key_that_the_error_names_works_when_copied(tmp_path: Path) -> None:
+    with pytest.raises(InvalidInput, match="20 values of 'patient_id' in 1,000 rows") as error:
+        project(tmp_path, 20, "visits.csv").check()
+    said = str(project(tmp_path, 20, re.findall(r"`data: (.*?)`", str(error.value))[0]).check())
     assert re.search(
         r"Too few groups \(\d+\) to certify a limit of 5 points\. That takes \d+ groups with no losses", said
     )
     assert "Certified" not in said
-    assert "looks like a repeated id" not in said
 
 
 @pytest.mark.slow

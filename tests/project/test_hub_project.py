@@ -15,7 +15,7 @@ import coe
 from coe.cost import machines
 from coe.cost.estimate import CoreTimes, estimated, speed_of
 from coe.deploy.smoke_check import _difference
-from coe.errors import InvalidInput
+from coe.errors import InvalidInput, Unavailable
 from coe.members.hub.tokenizing import TextEncoder
 from coe.profiling.estimate import core_times
 from coe.project.classifiers.deployable import deployable
@@ -75,11 +75,10 @@ def test_check_compares_with_the_pipeline_and_replicas_with_stored_outputs(
     with monkeypatch.context() as patch:
         patch.delattr("coe.members.hub.tasks.Task._pipeline")  # which would load a second copy
         runner = loaded(pool, placement, str(tmp_path))
-    for folder in (tmp_path, tmp_path / "without-samples"):
-        with pytest.raises(InvalidInput, match="must match its pipeline.*a synthetic item"):
-            check_outputs(runner, pool, placement, str(folder), None)
-    monkeypatch.setattr("coe.members.checked.MAX_COPIED_GIB", 0)
-    assert "failed its self-check" in check_outputs(runner, pool, placement, str(tmp_path), None)
+    with pytest.raises(Unavailable, match="failed its self-check.*does not start"):
+        check_outputs(runner, pool, placement, str(tmp_path), None)
+    with pytest.raises(InvalidInput, match="must match its pipeline.*a synthetic item"):
+        check_outputs(runner, pool, placement, str(tmp_path / "without-samples"), None)
     with pytest.raises(InvalidInput, match=r"differs on the item '\d+', got [\d.]+ for '.' instead of"):
         project(tmp_path, "other: m").check()
 

@@ -10,6 +10,7 @@ import yaml
 
 import coe
 from coe.data.integers import as_integers
+from coe.errors import InvalidInput
 from coe.serving.http.predict_api import parsed_items
 from coe.serving.http.v2.tensors import ServedModel, parsed
 
@@ -99,10 +100,11 @@ def test_preprocess_is_part_of_the_model(tmp_path, engine):
 
 
 @pytest.mark.slow
-def test_a_function_gets_a_warning_whose_remedy_works(tmp_path):
+def test_a_function_is_refused_with_a_remedy_that_works(tmp_path):
     rounded = write_project(tmp_path, {"net": "id_steps:parity"})
     assert accuracy(rounded) < 0.9
-    assert "add `dtype: int64` to `data`" in str(rounded.check())
+    with pytest.raises(InvalidInput, match="add `dtype: int64` to `data`"):
+        rounded.check()
 
     exact = write_project(tmp_path, {"net": "id_steps:parity"}, dtype="int64")
     assert accuracy(exact) == 1

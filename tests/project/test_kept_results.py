@@ -48,6 +48,7 @@ def test_predictions_of_finished_models_survive_an_interruption(
     tmp_path: Path, monkeypatch: pytest.MonkeyPatch
 ) -> None:
     monkeypatch.setattr(predictions, "CHECKPOINT_INTERVAL_S", 0.0)
+    monkeypatch.setattr(predictions, "check_batch_effects", lambda *_: None)  # it calls the models too
     (tmp_path / "slow.py").write_text(MODELS)
     rows = "".join(f"{n / 600},{'high' if n > 300 else 'low'}\n" for n in range(600))
     (tmp_path / "rows.csv").write_text(f"x,label\n{rows}")

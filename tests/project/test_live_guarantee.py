@@ -70,7 +70,7 @@ def test_saturated_reference_does_not_hide_drift(tmp_path: Path) -> None:
 
 
 def test_tighten_counts_degraded_answers_in_the_bound_and_as_demand(tmp_path: Path) -> None:
-    settings = "service: {audits: {share: 0.1, usd_per_hour: 1, tighten: true}}\n"
+    settings = "service: {degraded: answer, audits: {share: 0.1, usd_per_hour: 1, tighten: true}}\n"
     project = write_project(tmp_path, scores(4000), DIFFERS, settings)
     assert "Beyond that, answers are degraded" in project.check().monitoring
 
@@ -127,9 +127,11 @@ def test_commands_of_the_alert_lead_to_a_certificate_that_holds(tmp_path: Path) 
     (alert,) = [alert for alert in service.router.totals.view().alerts if alert.kind == "drift"]
     service.stop()
 
-    check = run(tmp_path, "check").text
-    assert "Live audits refute the certificate" in check
-    assert "Certified" not in check
+    check = attempt(tmp_path, "check")
+    assert check.exit_code == attempt(tmp_path, "plan", "--write", "cluster").exit_code == 5
+    assert "Live audits refute the certificate" in check.text
+    assert "Certified" not in check.text
+    assert not (tmp_path / "cluster").exists()
     assert {p["name"]: p["kept"] for p in run(tmp_path, "report", "--json").json()["promises"]}["differs"] is False
 
     command = shlex.split(alert.text.partition("Next: ")[2].partition(", then")[0])

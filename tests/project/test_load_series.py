@@ -170,7 +170,6 @@ def test_equally_loaded_zones_are_added(read, shares):
     assert read(table(**zones), series="all", unit="rps").rate_per_s == pytest.approx(RATES, rel=0.001)
 
 
-@pytest.mark.parametrize("keys", [{}, {"series": "all"}], ids=["default", "all"])
 @pytest.mark.parametrize(
     "series",
     [
@@ -187,8 +186,11 @@ def test_equally_loaded_zones_are_added(read, shares):
         ),
     ],
 )
-def test_counters_at_both_ends_get_a_warning_wherever_they_start(read, series, keys):
-    load = read(json.dumps(series), **keys)
+def test_counters_at_both_ends_are_refused_wherever_they_start(read, series):
+    with pytest.raises(InvalidInput, match="requests would count twice"):
+        read(json.dumps(series))
+
+    load = read(json.dumps(series), series="all")
 
     [warning] = load.warnings
     assert load.rate_per_s == pytest.approx(2 * RATES, rel=0.001)

@@ -44,24 +44,14 @@ def checked(project: Any) -> str:
 
 
 def test_check_names_what_flags_and_its_remedies_work(tmp_path: Path) -> None:
-    before = checked(open_project(tmp_path, CASCADE))
-    assert "flags: toxic, hate (hate), neutral." in before
-    assert re.search("never see .?toxic.*neutral", before)
+    unmapped = open_project(tmp_path, CASCADE)
+    (note,) = (note for note in unmapped.check().all_notes if note.code == "moderation_off")
+    assert client_settings(unmapped, unmapped.stages.inputs, "large").moderation == {}
 
-    with_map, _, with_reject = re.findall(r"`((?:moderation: |service: \{degraded).*?)`", before)
-    after = checked(open_project(tmp_path, f"{CASCADE}{with_map}\n{with_reject}"))
+    after = checked(open_project(tmp_path, CASCADE + note.split("`")[1]))
 
     assert re.search(r"flags: toxic \(harassment\), hate \(hate\). It ignores: .?neutral", after)
     assert "OpenAI" not in after
-
-
-@pytest.mark.parametrize(("monitoring", "is_warned"), [("audits", False), ("shadow", True)])
-def test_a_single_model_may_guess_only_in_shadow_mode(tmp_path: Path, monitoring: str, is_warned: bool) -> None:
-    single = CASCADE.replace("[{ask: [small], answer_if: confidence >= 0.9}, large]", "[small]")
-    check = open_project(tmp_path, f"{single}monitoring: {monitoring}").check()
-
-    assert check.plan.cascade.has_audit_tier
-    assert ("moderation_may_degrade" in {note.code for note in check.all_notes}) == is_warned
 
 
 @pytest.mark.parametrize(("written", "served"), [("{toxic: [hate, other]}", {"toxic": ("hate", "other")}), ("{}", {})])

@@ -155,7 +155,9 @@ def test_students_of_a_hub_head_learn_each_label(tmp_path: Path, labels: str) ->
     write_texts(tmp_path, texts)
     save_bert(tmp_path / "m")
 
-    project = open_project(tmp_path, "{transformers: m, engine: torch}", f"multi_label: {labels}", students="true")
+    project = open_project(
+        tmp_path, "{transformers: m, engine: torch}", f"multi_label: {labels}\nlong_texts: truncate", students="true"
+    )
     names = [member.name for member in project.pool.members]
     assert sorted(names) == ["large", "student-int8", "student-ngrams", "student-tokens"]
 

@@ -75,9 +75,7 @@ def test_only_plain_texts_get_the_given_code():
     ("fields", "code"),
     [
         ({"set_aside": ("id",)}, "columns_not_features"),
-        ({"alike": ("Cat", "cat")}, "similar_classes"),
         ({"single": ("dgo",)}, "single_row_classes"),
-        ({"minus_one": 3}, "label_minus_one"),
         ({"disputed": 2}, "conflicting_labels"),
     ],
 )

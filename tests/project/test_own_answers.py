@@ -369,7 +369,11 @@ def test_a_low_threshold_is_named_as_the_cause() -> None:
 def test_the_remedy_for_sparse_training_data_gives_the_models_own_answers() -> None:
     model = xgboost.XGBClassifier(n_estimators=20, n_jobs=1).fit(csr_matrix(X.where(X < 0.5, 0)), Y)
     rows = REST.where(REST < 0.5, 0).drop_duplicates()
-    (line,) = set(re.findall(r"`m: (.*?)`", notes(project(saved(model, "m.ubj"), rows, LABELS[rows.index]))))
+    with pytest.raises(InvalidInput, match="sparse matrix") as error:
+        notes(project(saved(model, "m.ubj"), rows, LABELS[rows.index]))
+    (line,) = re.findall(r"`m: (.*?)`", str(error.value))
+    dense = project(line.replace("gaps: 0", "gaps: .nan"), rows, LABELS[rows.index])
+    assert answers(dense) == names(model.predict(rows))
     mended = project(line, rows, LABELS[rows.index])
     assert answers(mended) == names(model.predict(csr_matrix(rows)))
     assert notes(mended) == ""

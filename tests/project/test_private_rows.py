@@ -14,6 +14,7 @@ from PIL import Image
 import coe
 from coe.deploy import package
 from coe.deploy.package_reuse import package_digests
+from coe.errors import Unavailable
 from coe.members.checks.self_check import CheckSample, sample_file
 from coe.members.devices.assignment import CPU
 from coe.project.classifiers.deployable import deployable
@@ -66,6 +67,7 @@ def write_project(folder, kind="numbers", data="rows.csv", **settings):
         "machines": ["aws/c7i.large"],
         "timings": {"large": {"core": {1: "10 ms"}}},
         "promise": {"accuracy": "within 20% of large", "p99": "1 s", "load": "5/s"},
+        "service": {"self_check": "rows"},
     }
     (folder / "coe.yaml").write_text(yaml.safe_dump(defaults | settings))
 
@@ -101,7 +103,8 @@ def test_ignoring_the_data_replaces_deployed_rows_and_keeps_the_check(tmp_path, 
     runner = loaded(plan.pool, placement, str(deployed), CPU)
     assert check_outputs(runner, plan.pool, placement, str(deployed), CPU) == ""
     monkeypatch.setenv("ON_NODE", "1")
-    assert "32 of 32 synthetic inputs" in check_outputs(runner, plan.pool, placement, str(deployed), CPU)
+    with pytest.raises(Unavailable, match="32 of 32 synthetic inputs"):
+        check_outputs(runner, plan.pool, placement, str(deployed), CPU)
 
 
 @pytest.mark.parametrize(
@@ -181,7 +184,7 @@ def test_private_rows_stay_out_of_a_shared_folder(tmp_path):
     with zipfile.ZipFile(archive_path) as archive:
         rows = CheckSample.from_json(archive.read(f"project/{sample_file('large')}").decode()).rows
     assert np.abs(rows).max() < 7000
-    assert "others may have access to service.code" in notes
+    assert "others may read an image or a bucket" in notes
 
 
 def test_another_users_private_rows_do_not_stop_an_upload(tmp_path, monkeypatch):

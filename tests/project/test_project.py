@@ -146,7 +146,7 @@ def test_missing_data_are_reported(folder: Path) -> None:
 
 
 def test_cluster_files_include_the_models_and_no_local_path(folder: Path, tmp_path: Path) -> None:
-    edit(folder, "load: 2000/s}", "load: 2000/s}\nservice: {access: {anyone: true}}")
+    edit(folder, "load: 2000/s}", "load: 2000/s}\nservice: {access: {anyone: true}, kubernetes: {ledger_volume: null}}")
     write_cluster_files(coe.open(folder), tmp_path / "cluster")
     assert (tmp_path / "cluster/project/models.py").read_text() == (folder / "models.py").read_text()
     assert not (tmp_path / "cluster/project/points.csv").exists()
@@ -231,7 +231,8 @@ def test_no_image_holds_the_tokens(folder: Path, tmp_path: Path) -> None:
     (folder / ".secrets").mkdir()
     clients = BearerTokens(tokens=(BearerToken(name="anna", sha256="0" * 64),))
     coe.write(folder / ".secrets/clients.yaml", clients)
-    edit(folder, "load: 2000/s}", "load: 2000/s}\nservice: {access: {tokens: .secrets/clients.yaml}}")
+    settings = "service: {access: {tokens: .secrets/clients.yaml}, kubernetes: {ledger_volume: null}}"
+    edit(folder, "load: 2000/s}", f"load: 2000/s}}\n{settings}")
     for _ in range(2):
         write_cluster_files(coe.open(folder), tmp_path / "cluster")
     assert coe.read(tmp_path / "cluster/tokens.yaml") == clients

@@ -106,11 +106,14 @@ def test_a_kept_copy_has_the_values_that_it_was_deployed_with(write):
     assert (kept.service.slow_calls, kept.service.hung_calls, kept.preprocessing) == ("abandon", "warn", "fast")
 
 
-@pytest.mark.parametrize(("line", "version"), [({"defaults": 2}, 1), ({}, FILE_VERSION)])
-def test_a_later_copy_has_the_current_defaults(write, line, version):
+@pytest.mark.parametrize(
+    ("line", "version", "earlier"),
+    [({"defaults": 2}, 1, {"long_texts": "truncate", "service": {"degraded": "answer"}}), ({}, FILE_VERSION, {})],
+)
+def test_a_later_copy_has_the_defaults_of_its_release(write, line, version, earlier):
     keys = PROJECT | {"service": {"scaling": {}}}
 
-    assert read_kept_settings(write(keys | line), version) == read_settings(write(keys))
+    assert read_kept_settings(write(keys | line), version) == read_settings(write(merged(keys, earlier)))
 
 
 @pytest.mark.parametrize(

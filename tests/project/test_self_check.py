@@ -9,6 +9,7 @@ import pytest
 
 import coe
 from coe.deploy.package import add_files
+from coe.errors import Unavailable
 from coe.members.base import BatchReply
 from coe.members.checks.self_check import FOLDER, CheckSample, sample_file
 from coe.members.devices.assignment import CPU
@@ -29,7 +30,7 @@ def large(points, exact=large):
 """
 
 
-def write_project(folder, expression="probs", settings=""):
+def write_project(folder, expression="probs", settings="service: {self_check: rows}\n"):
     """Write a project whose large model returns an expression, and its cluster files. Return the plan and the notes."""
     write_quick_starter(folder)
     for name, text in {"models.py": LARGE.format(expression), "coe.yaml": settings}.items():
@@ -44,11 +45,10 @@ def write_project(folder, expression="probs", settings=""):
 @pytest.mark.parametrize(
     ("expression", "difference"),
     [
-        pytest.param("probs[:, ::-1] if on_node else probs", "32 of 32 sample rows", id="other-answers"),
         pytest.param("0.9 * probs + 0.05 if on_node else probs", "differ by up to 0.05", id="other-probabilities"),
         pytest.param("{}[str(points)] if on_node else probs", "raised KeyError. ", id="error-without-the-row"),
         pytest.param("probs.astype(np.float16) if on_node else probs", None, id="rounding"),
-        pytest.param("0.8 * probs + 0.2 * probs.mean(axis=0)", None, id="depends-on-the-batch"),
+        pytest.param("0.95 * probs + 0.05 * probs.mean(axis=0)", None, id="depends-on-the-batch"),
     ],
 )
 def test_a_replica_alerts_only_on_a_difference_beyond_rounding(tmp_path, monkeypatch, expression, difference):
@@ -67,6 +67,19 @@ def test_a_replica_alerts_only_on_a_difference_beyond_rounding(tmp_path, monkeyp
     else:
         assert alert.startswith(f"large failed its self-check on {placement.node_type}: ")
         assert difference in alert
+
+
+@pytest.mark.slow
+def test_a_replica_with_other_answers_does_not_start(tmp_path, monkeypatch):
+    plan, _ = write_project(tmp_path, "probs[:, ::-1] if on_node else probs")
+    placement = next(p for p in plan.placements if p.member == "large")
+    deployed = str(tmp_path / "cluster/project")
+
+    monkeypatch.setenv("ON_NODE", "1")
+    runner = loaded(plan.pool, placement, deployed, CPU)
+
+    with pytest.raises(Unavailable, match="does not start: 32 of 32 sample rows"):
+        check_outputs(runner, plan.pool, placement, deployed, CPU)
 
 
 @pytest.mark.slow

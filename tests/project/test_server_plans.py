@@ -118,7 +118,8 @@ def test_traffic_comes_from_a_gateways_records(tmp_path: Path) -> None:
 
 
 def test_cluster_files_have_the_plans_machines(tmp_path: Path, capsys: Capture) -> None:
-    plan = server_plan(project(tmp_path, machines="aws/g6e.xlarge", service={"access": {"anyone": True}}))
+    service = {"access": {"anyone": True}, "kubernetes": {"ledger_volume": None}}
+    plan = server_plan(project(tmp_path, machines="aws/g6e.xlarge", service=service))
     coe(capsys, "plan --write cluster")
     assert yaml.safe_load(Path("cluster/aws.yaml").read_text())["max_workers"] == plan.machines[0].count
     assert "vllm serve 8b" in Path("cluster/rayservice.yaml").read_text()
@@ -130,12 +131,15 @@ def test_kubernetes_options_apply_to_servers_whose_ledger_needs_a_bucket(tmp_pat
         assert run(["plan", "--write", "cluster"]) == code
         return " ".join("".join(capsys.readouterr()).split())
 
-    assert "deletes the ledger" in write(kubernetes={"fixed_ports": True, "protect_head": True})
+    bucket = {"parquet": "s3://ledgers/chat"}
+    assert "proofs need a place outside the pods" in write(ledger=bucket)
+    assert not (tmp_path / "cluster/rayservice.yaml").exists()
+
+    write(ledger=bucket, redis="10.0.0.9:6379", kubernetes={"fixed_ports": True, "protect_head": True})
     assert "HF_TOKEN" in (tmp_path / "cluster/rayservice.yaml").read_text()
     assert "replica-31001" in (tmp_path / "cluster/mesh-service.yaml").read_text()
 
     assert "set service.ledger.parquet" in write(2, kubernetes={"ledger_volume": {"claim": "ledgers"}})
-    assert "deletes the ledger" not in write(ledger={"parquet": "s3://ledgers/chat"})
 
 
 def test_the_hubs_refusals_come_before_any_plan(tmp_path: Path) -> None:

@@ -83,17 +83,16 @@ def test_deleting_the_releases_ends_the_pin_but_no_later_one(shop, cluster, clon
     assert served_notes(cluster) is None
 
 
-def test_serve_run_deploys_despite_a_pin_which_stays_and_says_so(shop, cluster, clone, caplog):
+def test_serve_run_keeps_a_pinned_release_until_the_pin_ends(shop, cluster, clone, caplog):
     release_notes(shop, "bad")
     up(shop, "--rollback")
 
-    said = cluster.serve_run(coe.open(clone(shop)))
-    assert served_notes(cluster) == "bad"
-    assert "not the release that `coe up --rollback` has pinned" in said
-    assert "brings back the models of release 2" in caplog.text
-
-    up(shop)
+    cluster.serve_run(coe.open(clone(shop)))
     assert served_notes(cluster) is None
+    assert "pinned to release 1" in caplog.text
+
+    up(shop, "--resume")
+    assert served_notes(cluster) == "bad"
 
 
 def test_a_stale_clone_names_the_undone_release_after_the_pin_has_ended(shop, clone, caplog):

@@ -63,7 +63,9 @@ def test_slices_are_priced_by_their_size():
 @pytest.mark.parametrize("names", [[LARGE], [LARGE, SMALL]], ids=["one-size", "two-sizes"])
 def test_pods_request_their_slices_and_give_ray_their_uuids(tmp_path, monkeypatch, names):
     keys = server_with({name: SLICES[name] for name in names}) + timings_on(*names)
-    project = open_project(tmp_path, keys + "\nservice: {host: 0.0.0.0, access: {anyone: true}}")
+    project = open_project(
+        tmp_path, keys + "\nservice: {host: 0.0.0.0, access: {anyone: true}, kubernetes: {ledger_volume: null}}"
+    )
 
     notes = write_cluster_files(project, tmp_path / "cluster")
 

@@ -10,6 +10,7 @@ import pytest
 import coe
 from coe.deploy.contents import contents
 from coe.errors import InvalidInput
+from coe.members.checks.batch_effects import FIRST_ROWS
 from coe.members.checks.staleness import FEW_ROWS
 from coe.members.code import fingerprint
 from coe.project.classifiers.stages import predictions
@@ -19,7 +20,7 @@ from tests.project.caching_case import MODELS, ROWS, X, asked, train, write
 def test_unchanged_models_are_rerun_once_on_a_few_rows(tmp_path: Path) -> None:
     write(tmp_path)
     coe.open(tmp_path).predictions()
-    assert len(asked()) == 2 * ROWS
+    assert len(asked()) == 2 * (ROWS + 2 * FIRST_ROWS), "the first rows also run together and alone"
     project = coe.open(tmp_path)
     project.stored_predictions()
     assert not asked(), "reports load no model"

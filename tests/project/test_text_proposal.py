@@ -130,5 +130,5 @@ def test_a_multi_label_model_reads_whole_texts_and_flags_only_harmful_labels(
     content = propose(tmp_path, {})
 
     assert content["moderation"] == moderation
-    assert (content["long_texts"], content["service"]["degraded"]) == ("windows", "reject")
+    assert content["long_texts"] == "windows"
     assert validated_pool(tmp_path, content).labels == labels

@@ -112,7 +112,7 @@ def test_losses_in_few_blocks_need_a_longer_period_which_then_passes():
 @pytest.mark.parametrize(
     "objective", ["accuracy: within 2% of large", "differs: 2% from large", "budget: 400 USD/month"]
 )
-def test_the_warning_names_a_key_that_certifies_in_blocks(tmp_path, objective):
+def test_the_error_names_a_key_that_certifies_in_blocks(tmp_path, objective):
     days_of_rows(3000).to_csv(tmp_path / "rows.csv", index=False)
     (tmp_path / "dated_models.py").write_text(MODELS)
 
@@ -124,7 +124,10 @@ def test_the_warning_names_a_key_that_certifies_in_blocks(tmp_path, objective):
         )
         return coe.open(tmp_path)
 
-    project = opened(re.search(r"sorted by 'day'.*?`(data: .*?)`", str(opened("data: rows.csv").check()))[1])
+    with pytest.raises(InvalidInput, match="sorted by 'day'") as error:
+        opened("data: rows.csv").check()
+
+    project = opened(re.search(r"`(data: .*?)`", str(error.value))[1])
     check = project.check()
     assert "10 consecutive blocks of the latest 1,500 rows" in str(check)
     assert "sorted by" not in str(check)

@@ -180,13 +180,6 @@ DATA = {
         {"held out/rows.csv": TWO_TEXTS, "large.skops": estimator(features=TEXTS, steps=[vectorizer])},
         keeps="sample: traffic",
     ),
-    "repeated id": Case(
-        "looks like a repeated id",
-        "data: {file: rows.csv, sample: traffic}",
-        {"rows.csv": table(amount=AMOUNTS, patient_id=np.arange(ROWS) // 3, label=LABELS)},
-        keeps="sample: traffic",
-        is_warning=True,
-    ),
     "no labels": Case(
         "no obvious label column",
         with_large("large.skops"),

@@ -29,6 +29,7 @@ OTHER_PROGRAMS = {
     "--max-concurrency",
     "--max-model-len",
     "--platform",
+    "--runtime-env-json",
     "--secret",
     "--task",
     "--tensor-parallel-size",

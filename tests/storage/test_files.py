@@ -94,7 +94,7 @@ CASES: list[tuple[str, dict[str, Any], str]] = [
     (
         "name is shown",
         edited(CASCADE, "tiers.0.members", ["Gr\u00f6\u00dfe"]),
-        'a letter or digit, got "Gr\u00f6\u00dfe"',
+        'only dots, got "Gr\u00f6\u00dfe"',
     ),
     ("other currency", {**prices(), "currency": "EUR"}, "currency: must be 'USD', got \"EUR\""),
     ("wrong version", {**CASCADE, "version": 0}, "version: must be 1, got 0"),

@@ -184,7 +184,7 @@ def test_a_student_alone_is_audited_unless_that_is_turned_off(folder):
     unaudited = changed(folder, "timings:", "service: {audits: null}\ntimings:").check()
     assert unaudited.plan.cascade.members == ("student-mlp",)
     assert unaudited.plan.nodes == alone.plan.nodes
-    assert "To detect drift, remove `service.audits" in str(unaudited)
+    assert "audits: null" in unaudited.monitoring.partition("To detect drift, remove")[2]
 
 
 def test_only_the_students_of_the_plan_are_uploaded_and_its_keys_can_be_written(folder, tmp_path):

@@ -116,6 +116,7 @@ NAME_CHECKS = {
     "ensure_token_if_auth_enabled": accepts(create_token_if_missing=False),
     "find_node_ids": accepts(),
     "init_grpc_channel": accepts("address", options=[]),
+    "uploads_under_uv": is_a(bool),
     "ray_command_line": check_command_line,
     "GetClusterStatusReply": check_cluster_status,
     "DRAIN_NODE_REASON_PREEMPTION": is_a(int),

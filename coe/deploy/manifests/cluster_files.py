@@ -41,7 +41,7 @@ from coe.deploy.manifests.kuberay import (
     ray_service,
     service_ports,
 )
-from coe.deploy.manifests.kubernetes_notes import kubernetes_notes, usage_lines
+from coe.deploy.manifests.kubernetes_notes import check_lasting_state, kubernetes_notes, usage_lines
 from coe.deploy.manifests.kustomization import KUSTOMIZATION, KUSTOMIZE_CONFIG, kustomization, kustomize_config
 from coe.deploy.manifests.launcher import launcher, needs_token
 from coe.deploy.manifests.load_balancer import LOAD_BALANCER, load_balancer
@@ -184,9 +184,13 @@ def cluster_files(
         texts[_launcher_name(provider)] = _launcher_text(plan, launched, serve, setup)
         texts |= _access_text(plan, provider)
         notes += _launcher_notes(plan, provider, setup, code_uri(serve))
+    if written_service is not None:  # leaving it out would delete the file, and GitOps would then delete the service
+        check_lasting_state(plan, serve, setup)
     try:
         check_one_site(plan)
-        deployed = ray_service(plan, serve, setup)
+        service = ray_service(plan, serve, setup)
+        check_lasting_state(plan, serve, setup)
+        deployed = service
     except InvalidInput as error:
         notes += _left_out("rayservice.yaml", error)
     else:

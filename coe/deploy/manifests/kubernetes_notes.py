@@ -21,6 +21,7 @@ from coe.deploy.manifests.kuberay import (
 )
 from coe.deploy.manifests.pod_settings import ROLE_LABEL, SERVICE_LABEL, api_keys_secret, hub_secret
 from coe.deploy.node_groups import FOLDER, ClusterSetup, api_keys, cluster_groups, cluster_name
+from coe.errors import InvalidInput, Problem
 from coe.types import Plan
 from coe.types.billing import DISK_GB
 from coe.types.servers import AnyPlan
@@ -72,7 +73,7 @@ def replace_head_command(plan: AnyPlan) -> str:
 
 def kubernetes_notes(plan: AnyPlan, serve: dict[str, Any], setup: ClusterSetup) -> Iterator[str]:
     """Yield what is left for the user to do."""
-    notes = (*_node_notes(plan, serve, setup), *_image_notes(plan, setup), *_ledger_notes(plan, serve, setup))
+    notes = (*_node_notes(plan, serve, setup), *_image_notes(plan, setup))
     return (f"rayservice.yaml: {note}" for note in notes)
 
 
@@ -115,17 +116,22 @@ def _image_notes(plan: AnyPlan, setup: ClusterSetup) -> Iterator[str]:
         yield f"the image must contain these files at the same paths: {plan.python_path}"
 
 
-def _ledger_notes(plan: AnyPlan, serve: dict[str, Any], setup: ClusterSetup) -> Iterator[str]:
-    has_ledger = any("ledger_dir" in application["args"] for application in serve.get("applications", ()))
-    if (isinstance(plan, Plan) and not has_ledger) or setup.kubernetes.ledger_volume is not None:
+def check_lasting_state(plan: AnyPlan, serve: dict[str, Any], setup: ClusterSetup) -> None:
+    """Raise `InvalidInput` if each upgrade would delete the ledger or a gateway's proofs without consent."""
+    if not setup.needs_lasting_state:
         return
 
     archive = ledger_archive(serve)
-    if archive.startswith(_LOCAL_PLACES):
-        yield f"service.ledger.parquet is inside the pod, and is deleted with it unless you mount a volume at {archive}"
-    elif not archive:
-        volume = ", or `service: {kubernetes: {ledger_volume: {storage_class: CLASS}}}`" if has_ledger else ""
-        yield (
-            "each upgrade, and each restart of the head pod, deletes the ledger; to keep it, set "
-            f"service.ledger.parquet to a bucket{volume}"
-        )
+    has_bucket = bool(archive) and not archive.startswith(_LOCAL_PLACES)
+    bucket = "`service: {ledger: {parquet: s3://BUCKET/ledger}}`"
+    opt_out = "To accept the loss, write `service: {kubernetes: {ledger_volume: null}}`"
+
+    if isinstance(plan, Plan) and not has_bucket:
+        volume = "`service: {kubernetes: {ledger_volume: {storage_class: CLASS}}}`"
+        rule = "needs a place outside the pods, or each upgrade and restart of the head deletes the bill"
+        raise InvalidInput(Problem("service.ledger", rule, remedy=f"write {volume} or {bucket}. {opt_out}"))
+
+    if not isinstance(plan, Plan) and not (has_bucket and setup.redis):
+        rule = "and the routes' proofs need a place outside the pods, or each upgrade and restart deletes them"
+        remedy = f"write {bucket} and `service: {{redis: HOST:PORT}}`. {opt_out}"
+        raise InvalidInput(Problem("service.ledger", rule, remedy=remedy))

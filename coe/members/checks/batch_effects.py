@@ -1,50 +1,66 @@
-"""Finds a network whose output for a row depends on the rest of its batch, as that of a GRU without `batch_first`."""
+"""Refuses a model whose answer for a row depends on the rest of its batch, as that of a GRU without `batch_first`."""
 
 from __future__ import annotations
 
-from collections.abc import Iterator
 from contextlib import closing
 from pathlib import Path
 
 import numpy as np
 
-from coe.members.base import Batch, make_runner
+from coe.errors import InvalidInput, Problem, model_location
+from coe.members.base import Batch, Checked, make_runner
 from coe.members.checks.output_changes import count_labels, output_changes
-from coe.members.checks.self_check import predict_each, tolerance
+from coe.members.checks.self_check import LOW_PRECISION_TOLERANCE, predict_each, tolerance
 from coe.members.predict import answered
-from coe.types import Member, Pool
-from coe.types.notes import Note
+from coe.types import BoolArray, FloatArray, Member, Pool
 
-ROWS = 16
+FIRST_ROWS = 16
+ROWS = 200
+"""The rows that measure an effect, once the first ones have shown it."""
+MAX_CHANGED_SHARE = 0.01
+"""The share of answers that may change beyond rounding. Dynamic quantization moves a few borderline rows."""
 
 
-def batch_effect_notes(member: Member, pool: Pool, folder: Path, x: Batch) -> Iterator[Note]:
-    """Run some rows together and alone, and yield a warning if rounding does not explain the difference."""
-    rows = x[:ROWS]
+def check_batch_effects(member: Member, pool: Pool, folder: Path, x: Batch) -> None:
+    """Run some rows together and alone. The service's batches have any size, so a certificate must hold for all.
+
+    Raises:
+        InvalidInput: Answers or typical probabilities change, or the model fails on single rows.
+    """
     max_change = tolerance(member, on_gpu=False)
 
     with closing(make_runner(member, pool, folder)) as runner:
         runner.load()
-        try:
-            together = runner.ask(rows.copy())
-            probs, answers = map(np.array, zip(*predict_each(runner.ask, rows), strict=True))
-        except Exception as error:  # the user's code may raise anything
-            yield Note(
-                "batch_dependent_model",
-                f"{member.name} raises {type(error).__name__} on small batches, which the service will send it.",
-            )
+        changes, _ = _alone_against_together(member, runner, x[:FIRST_ROWS])
+        if changes.max() <= max_change or _is_random(runner, x[:FIRST_ROWS]):
             return
+        changes, is_answer_new = _alone_against_together(member, runner, x[:ROWS])
 
-        change = output_changes(probs, together.probs, count_labels(member)).max()
-        if change <= max_change:
-            return
-        if not np.allclose(runner.predict(rows.copy()), together.probs, atol=1e-4):
-            return  # a random model has its own warning
+    is_changed = is_answer_new & (changes > max_change)
+    if is_changed.mean() <= MAX_CHANGED_SHARE and changes.mean() <= LOW_PRECISION_TOLERANCE:
+        return
 
-    changed = np.sum(answers != answered(together.probs, together.answers))
-    yield Note(
-        "batch_dependent_model",
-        f"The outputs of {member.name} depend on the other rows of a batch: alone, {changed} of {len(rows)} rows get "
-        f"another answer, and probabilities differ by up to {change:.2f}. The certificate may not hold for the "
-        "service's batches. Look for a missing `batch_first=True`, statistics over the batch, or dynamic quantization.",
+    found = (
+        f"another answer for {is_answer_new.sum()} of {len(changes)} rows when they run alone, and probabilities that "
+        f"differ by up to {changes.max():.2f}"
     )
+    remedy = "look for statistics over the batch, a missing `batch_first=True`, or dynamic quantization"
+    rule = "must answer a row alike in every batch"
+    raise InvalidInput(Problem(model_location(member.name), rule, found, remedy))
+
+
+def _alone_against_together(member: Member, runner: Checked, rows: Batch) -> tuple[FloatArray, BoolArray]:
+    """Return the largest change of a probability in each row, and whether its answer changes."""
+    try:
+        together = runner.ask(rows)
+        probs, answers = map(np.array, zip(*predict_each(runner.ask, rows), strict=True))
+    except Exception as error:  # the user's code may raise anything
+        rule = "must accept a batch of any size, as the service will send it single rows"
+        raise InvalidInput(Problem(model_location(member.name), rule, f"{type(error).__name__}: {error}")) from error
+
+    changes = output_changes(probs, np.nan_to_num(together.probs), count_labels(member))
+    return changes, answers != answered(together.probs, together.answers)
+
+
+def _is_random(runner: Checked, rows: Batch) -> bool:
+    return not np.allclose(runner.predict(rows), runner.predict(rows), atol=1e-4, equal_nan=True)

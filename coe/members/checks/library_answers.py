@@ -204,9 +204,9 @@ def _about_option(member: Member, key: str, line: str, ours: _Outcome, changed: 
             f"{len(gain):,} answers. To do so, write `{line}`; to keep all trees, write `trees: all`.",
         )
     elif gain.mean() > 2 * gain.std() / np.sqrt(len(gain)):  # a paired test, at two standard errors
-        yield Note(
-            "zeros_may_be_missing",
-            f"{member.name} seems to have been trained on a sparse matrix, where zero means missing: with zeros "
-            f"as missing values, its accuracy is {changed.is_right.mean():.1%} instead of "
-            f"{ours.is_right.mean():.1%}. If so, write `{line}`.",
+        rule = "seems to have been trained on a sparse matrix, where zero means missing"
+        found = (
+            f"an accuracy of {ours.is_right.mean():.1%}, and {changed.is_right.mean():.1%} with zeros as missing values"
         )
+        remedy = f"write `{line}`; if zeros are values, write `{key}: .nan` there"
+        raise InvalidInput(Problem(f"model '{member.name}'", rule, found, remedy))

@@ -31,6 +31,11 @@ FLOAT32_TOLERANCE = 0.01
 LOW_PRECISION_TOLERANCE = 0.05
 """The change in a probability that counts as rounding, for a model that may compute with 16 or 8 bits."""
 
+CONFIDENT_CHANGE = 0.4
+"""An answer that changes together with this much probability was no borderline case."""
+MAX_CHANGED_SHARE = 0.1
+"""A model without probabilities shows no borderline cases, so this share of its answers may change."""
+
 DECIMALS = 4
 """Stored probabilities are rounded, so that their last bits rarely change a package and restart its replicas."""
 MAX_CHECK_S = 10.0
@@ -128,6 +133,10 @@ class UnreadableSample(Exception):
     """A deployed sample cannot be read. The message gives the cause and the remedy, and quotes no row."""
 
 
+class FailedSelfCheck(Exception):
+    """A model changes answers of which it was confident, so it must not serve. The message quotes no row."""
+
+
 def sample_file(model: str) -> str:
     """Return the path of a model's sample, relative to the deployed files."""
     return f"{FOLDER}/{model}.json"
@@ -154,7 +163,7 @@ def predict_each(predict: Predict, rows: Batch) -> Iterator[tuple[Probabilities,
     outputs depend on the rest of the batch.
     """
     for index in range(len(rows)):
-        reply = predict(rows[[index]])  # a copy, which the model may modify
+        reply = predict(rows[[index]])
         yield np.nan_to_num(reply.probs[0]), int(answered(reply.probs, reply.answers)[0])
 
 
@@ -168,11 +177,12 @@ def run_self_check(member: Member, predict: Predict, folder: Path, *, on_gpu: bo
         on_gpu: Whether the model may be running on a GPU.
 
     Returns:
-        A description of the difference. It is empty if the outputs match, or if no sample was deployed for this
+        A description of a small difference. It is empty if the outputs match, or if no sample was deployed for this
         version of the model.
 
     Raises:
         UnreadableSample: The sample is damaged, newer than this release, or private to another user.
+        FailedSelfCheck: The model changes confident answers, or contradicts its log.
     """
     sample = _read_sample(folder, sample_file(member.name))
     if sample is None or sample.fingerprint != member.sha256:  # `ray up` leaves the files of earlier plans on a node
@@ -181,8 +191,12 @@ def run_self_check(member: Member, predict: Predict, folder: Path, *, on_gpu: bo
     try:
         if member.logged:
             comparison = compare_with_log(lambda rows: predict(rows).probs, sample.rows, sample.probs, batch_rows=1)
-            return f"it {comparison}, so the certificate does not hold" if comparison.is_refuted else ""
+            if comparison.is_refuted:
+                raise FailedSelfCheck(f"it {comparison}, so the certificate does not hold")
+            return ""
         return _compare(sample, predict, tolerance(member, on_gpu=on_gpu) + sample.batch_noise, count_labels(member))
+    except FailedSelfCheck:
+        raise
     except Exception as error:  # its message may quote a row, which must not reach the dashboard
         return f"running the sample rows raised {type(error).__name__}"
 
@@ -216,11 +230,11 @@ def _read_sample(folder: Path, name: str) -> CheckSample | None:
 def _compare(sample: CheckSample, predict: Predict, max_change: float, n_labels: int) -> str:
     deadline_s = time.monotonic() + MAX_CHECK_S
     changes: list[float] = []
-    changed_answers = 0
+    is_changed: list[bool] = []
 
     for index, (probs, answer) in enumerate(predict_each(predict, sample.rows)):
         changes.extend(output_changes(probs[np.newaxis], sample.probs[[index]], n_labels))
-        changed_answers += int(answer != sample.answers[index])
+        is_changed.append(answer != sample.answers[index])
         if time.monotonic() > deadline_s:
             break
 
@@ -230,4 +244,10 @@ def _compare(sample: CheckSample, predict: Predict, max_change: float, n_labels:
     what = "sample rows get another answer than the certified one"
     if sample.origin == "synthetic":
         what = "synthetic inputs get another answer than on the machine that made the plan"
-    return f"{changed_answers} of {len(changes)} {what}, and probabilities differ by up to {max(changes):.2f}"
+    difference = f"{sum(is_changed)} of {len(changes)} {what}, and probabilities differ by up to {max(changes):.2f}"
+
+    is_confident_change = np.logical_and(is_changed, np.array(changes) > max(max_change, CONFIDENT_CHANGE))
+    has_probabilities = not np.isin(sample.probs, (0, 1)).all()
+    if is_confident_change.mean() > (0 if has_probabilities else MAX_CHANGED_SHARE):
+        raise FailedSelfCheck(difference)
+    return difference

@@ -22,7 +22,7 @@ import numpy as np
 
 from coe.cost.gpu_time import Work
 from coe.data.input_tensors import split_tensors
-from coe.data.labels import Logits, are_probabilities, both_classes, is_one_output
+from coe.data.labels import MAX_SUM_ERROR, Logits, are_probabilities, both_classes, is_one_output
 from coe.errors import InvalidInput, Problem, Unavailable, model_location
 from coe.members.base import Batch, BatchReply, Runner, blank_batch
 from coe.members.code import fingerprint, imported
@@ -70,8 +70,6 @@ T = TypeVar("T")
 GIB = 2**30
 SLOW_BATCH_S = 0.1
 """A module that is faster gains little from spare threads."""
-MAX_SOFTMAX_ERROR = 0.05
-"""How far from 1 the rows of a softmax may sum in bfloat16."""
 
 
 class TorchRunner(Runner):
@@ -366,8 +364,8 @@ class TorchRunner(Runner):
 
             sums = values.sum(axis=1, keepdims=True)
             if self._is_softmax is None:
-                is_near = (values >= 0).all() and (np.abs(sums - 1) <= MAX_SOFTMAX_ERROR).all()
-                self._is_softmax = bool(is_near) and self._ends_with(torch_files.ends_with_softmax, inputs)
+                is_near = are_probabilities(values, MAX_SUM_ERROR)
+                self._is_softmax = is_near and self._ends_with(torch_files.ends_with_softmax, inputs)
 
             # The mean of several softmaxes shows only in its values.
             self._returns_distributions = self._is_softmax or are_probabilities(values)

@@ -72,6 +72,8 @@ class Classifiers(ProjectKind):
         return consent.of_members(self.project.folder, self.project.file)
 
     def check(self, *, svg: Path | None = None, as_json: bool = False) -> Output:
+        from coe.project.classifiers.live.refutation import is_unguarded
+
         check = self.estimate(load=None, what_if=None, is_brief=not as_json)
 
         notes = []
@@ -85,6 +87,8 @@ class Classifiers(ProjectKind):
         if check.refusal:
             what = "the cascade in coe.yaml" if check.is_written else "this cascade"
             failure = CannotCertify(f"{what} is not certified, so `coe up` and `serve run` will not deploy it")
+        elif check.refutation and is_unguarded(self.project.file, check.plan):
+            failure = CannotCertify("audits refute the certificate, so `coe up` and `serve run` will not deploy it")
 
         if as_json:
             return Output(verbatim=json_text(check.as_dict()), notes=notes, failure=failure)

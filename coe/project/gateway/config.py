@@ -64,7 +64,7 @@ def _not_of_a_gateway(file: ProjectFile) -> Iterator[Problem]:
     settings = file.service
     given = ["sites"] if file.sites is not None else []
     given += [f"service.{key}" for key in ("grpc_port", "scaling", "audits", "tracing") if getattr(settings, key)]
-    given += ["service.degraded"] if settings.degraded == "reject" else []
+    given += ["service.degraded"] if settings.degraded == "answer" else []
     given += ["service.ledger.input_rows"] if settings.ledger.input_rows else []
     given += ["service.readiness"] if settings.readiness == "all_tiers" else []
     given += ["service.access.max_items"] if "max_items" in settings.access.model_fields_set else []

@@ -64,12 +64,10 @@ class _Overlap(NamedTuple):
     Attributes:
         evidence: What the values or labels show.
         kept: The series to add up if they do.
-        is_weak: Whether different requests often look like this too.
     """
 
     evidence: str
     kept: Sequence[Part]
-    is_weak: bool = False
 
 
 def add_up(path: Path, parts: Sequence[Part], edges_s: FloatArray, settings: LoadSettings) -> Total:
@@ -109,7 +107,7 @@ def add_up(path: Path, parts: Sequence[Part], edges_s: FloatArray, settings: Loa
         return Total(requests, method)
 
     remedy = _remedy(overlap.kept, parts, settings)
-    if not settings.series and not overlap.is_weak:
+    if not settings.series:
         remedy += "; if they are different requests, list every series under `series`"
         raise InvalidInput(Problem(str(path), f"{overlap.evidence}, so requests would count twice", remedy=remedy))
 
@@ -235,7 +233,7 @@ def _find_both_ends(distinct: Sequence[Part]) -> _Overlap | None:
         if receiver in ends and sender in ends:
             kept = [part for part, end in zip(distinct, ends, strict=True) if end != sender]
             evidence = f"the label {label} has the values {sender} and {receiver}, as for the two ends of a request"
-            return _Overlap(evidence, kept, is_weak=True)
+            return _Overlap(evidence, kept)
     return None
 
 
@@ -257,7 +255,7 @@ def _find_equal_increases(distinct: Sequence[Part], edges_s: FloatArray) -> _Ove
 
     if not rules:
         return None
-    return _Overlap(next(iter(rules.values())), [part for part in distinct if id(part) not in rules], is_weak=True)
+    return _Overlap(next(iter(rules.values())), [part for part in distinct if id(part) not in rules])
 
 
 def _largest_series(distinct: Sequence[Part], edges_s: FloatArray) -> tuple[list[Part], FloatArray]:

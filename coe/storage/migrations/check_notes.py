@@ -4,17 +4,14 @@ from __future__ import annotations
 
 from typing import Any, ClassVar
 
-from coe.types.notes import Note, NoteCode
+from coe.types.notes import SEVERITIES, Note, NoteCode
 
 _RETIRED_CODES: dict[str, NoteCode] = {
-    "label_sets_escalate": "from_earlier_release",
-    "label_sets_not_compact": "from_earlier_release",
-    "fast_preprocessing_saves": "from_earlier_release",
-    "preprocessing_unused": "from_earlier_release",
     "automatic_target": "tip_from_earlier_release",
     "fast_preprocessing": "tip_from_earlier_release",
+    "answers_may_degrade": "remark_from_earlier_release",
 }
-"""The codes that ended with release 0.11.0, each with the general code of its severity."""
+"""The tips and remarks that ended with release 0.11.0. Every other code that no longer exists was a warning."""
 
 
 class Remark:
@@ -74,6 +71,6 @@ def _migrate_note(note: str | Remark) -> Note:
         return Note(note.code, **vars(note))
     if not isinstance(note, Note):  # a plain string was a warning
         return Note("from_earlier_release", note)
-    if note.code in _RETIRED_CODES:
-        return Note(_RETIRED_CODES[note.code], note.text, saved_usd=note.saved_usd)
+    if note.code not in SEVERITIES:
+        return Note(_RETIRED_CODES.get(note.code, "from_earlier_release"), note.text, saved_usd=note.saved_usd)
     return note

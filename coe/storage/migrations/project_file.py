@@ -40,6 +40,9 @@ RETIRED_KEYS: dict[KeyPath, object] = {
 }
 """The keys that no longer exist, each with the value that asks for today's behavior."""
 
+_UNSAFE_DEFAULTS: dict[KeyPath, object] = {("service", "degraded"): "answer", ("long_texts",): "truncate"}
+"""The defaults of a classifier up to release 0.11.0, even with `defaults: 2`."""
+
 _EARLIER_MAX_REPLICAS = 100
 _KEYS_THAT_LIFTED_THE_MAXIMUM = ("target_utilization", "peak_window_s", "node_start_s", "rent_beyond_plan", "max_cost")
 _HOSTS = "openai anthropic deepseek gemini groq mistral openrouter together xai ollama vllm".split()  # noqa: SIM905
@@ -60,10 +63,15 @@ def migrate_users_file(path: Path, keys: Keys, line_numbers: LineNumbers) -> dic
 def migrate_kept_file(keys: Keys, version: int) -> dict[str, Any]:
     """Return the keys of a release's copy, with the values that its omitted keys had when it was deployed."""
     migrated = _with_current_names(keys)
-    if version == FILE_VERSION or keys.get("defaults") == 2:
+    if version == FILE_VERSION:
         return migrated
 
-    for key_path, value in _earlier_defaults(keys).items():
+    if keys.get("defaults") == 2:
+        earlier = {} if keys.get("routes") else _omitted(keys, _UNSAFE_DEFAULTS)
+    else:
+        earlier = _earlier_defaults(keys)
+
+    for key_path, value in earlier.items():
         migrated = _with_value(migrated, key_path, value)
     return migrated
 
@@ -173,6 +181,7 @@ def _earlier_defaults(keys: Keys) -> dict[KeyPath, object]:
 
 def _earlier_classifier_defaults(keys: Keys) -> dict[KeyPath, object]:
     defaults: dict[KeyPath, object] = {
+        **_UNSAFE_DEFAULTS,
         ("preprocessing",): "standard",
         ("service", "slow_calls"): "abandon",
         ("service", "hung_calls"): "warn",

@@ -48,6 +48,8 @@ class PredictionTable:
             on the sizes of the items that reach it. They are not stored, and are no part of the fingerprint.
         true_sets: Whether each item has each label, shape (n, labels), if the classes do not list all true sets.
         blocks: The block in time of each certification item and -1 for the others, shape (n,), or None without times.
+        duplicates: The number of dropped duplicates by item id, if nobody has said whether they count. They are not
+            stored, and are no part of the fingerprint.
 
     >>> predictions = coe.open(".").predictions()
     >>> predictions.answers.shape, predictions.probs.shape
@@ -72,6 +74,7 @@ class PredictionTable:
     sizes: ItemSizes | None = None
     true_sets: BoolArray | None = None
     blocks: IntArray | None = None
+    duplicates: Mapping[str, int] | None = field(default=None, compare=False)
 
     def __post_init__(self) -> None:
         problems = table_problems(self)
@@ -249,6 +252,7 @@ class PredictionTable:
             groups=None,
             caps=(),
             blocks=None,
+            duplicates=None,
             sizes=None if self.sizes is None else self.sizes.rows(positions),
             true_sets=None if self.true_sets is None else self.true_sets[positions],
         )

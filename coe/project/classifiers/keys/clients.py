@@ -42,7 +42,7 @@ def check_moderation(project: ProjectFolder, pool: Pool) -> None:
 def client_settings(project: ProjectFolder, inputs: Inputs, reference: str) -> ClientSettings:
     """Return the settings for a service whose certificate refers to this model, which it need not deploy."""
     check_moderation(project, inputs.pool)
-    settings = ClientSettings(moderation=project.file.moderation)
+    settings = ClientSettings(moderation=_moderation_map(project.file, inputs.pool))
 
     model = next((member for member in inputs.pool.members if member.name == reference), None)
     if model is None or not model.traits.loads_hub_model:
@@ -60,24 +60,18 @@ def client_settings(project: ProjectFolder, inputs: Inputs, reference: str) -> C
 
 
 def client_notes(file: ProjectFile, plan: Plan) -> Iterator[Note]:
-    """Yield the labels that flag a text, and notes on what these clients cannot see."""
+    """Yield the labels that flag a text, or the key that turns `/v1/moderations` on."""
     pool = plan.pool
-    flagging = flagging_labels(pool, file.moderation)
-    if flagging:
+    if flagging := flagging_labels(pool, _moderation_map(file, pool)):
         yield Note("moderation_flags", _flags_line(flagging, pool))
+    elif unmapped := flagging_labels(pool, file.moderation):
+        yield Note("moderation_off", _missing_map_note(unmapped))
 
-    if file.moderation is None and not all(flagging.values()):
-        yield Note("moderation_unmapped", _missing_map_warning(flagging))
 
-    # A model that only audits can fail without any effect on the answers.
-    answering = plan.cascade if plan.cascade.shadow_of else plan.cascade.unmonitored
-    may_degrade = len(answering.members) > 1 and "degraded" not in file.service.model_fields_set
-    if may_degrade and (pool.is_text or pool.is_picture):
-        text = (
-            "If a model is down, clients of Hugging Face's and OpenAI's APIs cannot see that an answer is a guess. To "
-            "send them 503 instead, set `service: {degraded: reject}`."
-        )
-        yield Note("moderation_may_degrade" if flagging else "answers_may_degrade", text)
+def _moderation_map(file: ProjectFile, pool: Pool) -> CategoriesByLabel | None:
+    """Return the key `moderation`. Without it, a harmless label could flag, unless all are OpenAI's categories."""
+    is_unclear = file.moderation is None and not all(flagging_labels(pool, None).values())
+    return {} if is_unclear else file.moderation
 
 
 def _flags_line(flagging: CategoriesByLabel, pool: Pool) -> str:
@@ -88,11 +82,8 @@ def _flags_line(flagging: CategoriesByLabel, pool: Pool) -> str:
     return f"{line} It ignores: {listed(others)}." if others else line
 
 
-def _missing_map_warning(flagging: CategoriesByLabel) -> str:
+def _missing_map_note(flagging: CategoriesByLabel) -> str:
     without_category = [label for label, categories in flagging.items() if not categories]
     proposed = propose_moderation(flagging) or {without_category[0]: OTHER}
     example = yaml.safe_dump(proposed, default_flow_style=True, sort_keys=False, allow_unicode=True, width=10**9)
-    return (
-        f"Clients that read OpenAI's categories never see {listed(without_category)}. Map the harmful labels, as in "
-        f"`moderation: {example.strip()}`, or turn that route off with `moderation: {{}}`."
-    )
+    return f"/v1/moderations is off. To turn it on, map the harmful labels, as in `moderation: {example.strip()}`."

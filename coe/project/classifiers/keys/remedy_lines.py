@@ -29,7 +29,7 @@ def with_project_values(remedy: str, project: ProjectFolder) -> Remedy:
 
     def complete(part: object) -> object:
         if isinstance(part, DataKeys) and file.data is not None:
-            written = file.data.model_dump(mode="json", exclude_defaults=True)
+            written = file.data.model_dump(mode="json", exclude_unset=True)
             return DataKeys(**written | part.values | {"file": file.data.file})
         if isinstance(part, LabelFreeGuarantee):
             return f"`{guarantee_line(file, is_label_free=True)}`"

@@ -1,13 +1,14 @@
-"""Compares a certificate with the audits in the project's ledger, for `coe check`. It contacts no cluster."""
+"""Compares a certificate with the audits in the project's ledger. It contacts no cluster."""
 
 from __future__ import annotations
 
 from contextlib import suppress
 from typing import NamedTuple
 
-from coe.errors import CoeError, Command
+from coe.errors import CannotCertify, CoeError, Command
 from coe.ledger import LedgerReader, plans_in
 from coe.project.classifiers.serve.plan_files import find_plan_file
+from coe.project.file import ProjectFile
 from coe.project.folder import ProjectFolder
 from coe.project.on_cluster import LEDGER
 from coe.report.findings.monitoring import recovery_steps
@@ -54,6 +55,19 @@ def live_evidence(project: ProjectFolder, plan: Plan) -> LiveEvidence:
         f"traffic. {audits.says}. To recover: {steps}"
     )
     return LiveEvidence(warning=Note("certificate_predates_drift", text))
+
+
+def is_unguarded(file: ProjectFile, plan: Plan) -> bool:
+    """Return whether only the certificate protects a plan's answers. Shadow mode and `tighten` need none."""
+    audits = file.service.audits
+    return plan.cascade.shadow_of is None and not (audits is not None and audits.tighten)
+
+
+def refuse_refuted(project: ProjectFolder, plan: Plan) -> None:
+    """Raise `CannotCertify` if audits refute the certificate that protects a plan's answers."""
+    if is_unguarded(project.file, plan) and (refutation := live_evidence(project, plan).refutation):
+        reference = plan.workload.reference
+        raise CannotCertify(f"{refutation}. Until then, you can deploy `cascade: [{reference}]`")
 
 
 def serves_cascade_without_alert(project: ProjectFolder) -> bool:

@@ -15,7 +15,7 @@ from typing import Any
 from coe.errors import InvalidInput, Problem
 from coe.project import consent
 from coe.project.cache import FOLDER, digest
-from coe.project.captured_data import warn_of_captures
+from coe.project.captured_data import check_saved_models
 from coe.project.classifiers.label_types import label_type_of
 from coe.project.classifiers.objects.deployments import check_no_bare_deployment, write_deployments
 from coe.project.classifiers.objects.examples import Examples, collect_examples, write_examples
@@ -78,7 +78,7 @@ def write_project(
         text = files.to_yaml({"models": entries, "data": data_entry, **keys})
         files.write_text(staging / FILE, _header(text) + text)
         _verify(staging, folder, objects, examples)
-        warn_of_captures(staging, sorted((staging / MODELS).iterdir()), stacklevel=3)
+        check_saved_models(staging, sorted((staging / MODELS).iterdir()), stacklevel=3)
 
         with hold_lock(folder / FOLDER, "Project.create"):
             for name in (MODELS, DATA):

@@ -29,6 +29,7 @@ from coe.deploy.user_application import (
 from coe.errors import Unavailable
 from coe.members.devices import local_hardware
 from coe.project.classifiers.deployable import deployable
+from coe.project.classifiers.live.refutation import refuse_refuted
 from coe.project.classifiers.project import ClassifierProject
 from coe.project.classifiers.serve.deployment import Deployment, PackagedPlan, fit, locked_service, package
 from coe.project.classifiers.serve.entrance import Entrance, builder_entrance
@@ -37,8 +38,10 @@ from coe.project.classifiers.serve.target_nodes import Target
 from coe.project.classifiers.serve.this_machine import plan_for_new_nodes
 from coe.project.classifiers.service_record import SharedRecord, locked_record
 from coe.project.folder import locked
+from coe.project.history import read_history
 from coe.project.identity import Intent, resolve_service
 from coe.project.services import naming_application
+from coe.types import Plan
 from coe.utils.capabilities import require_working_serve
 from coe.utils.private_api import application_being_built
 
@@ -98,6 +101,9 @@ def _package_for_cluster(project: ClassifierProject, entrance: Entrance, intent:
 
         assert record.identity is not None
         source = plan_to_deploy(project, entrance, record, _notify)
+        if not is_replica():
+            _refuse_undone_or_refuted(project, entrance, source.plan)
+
         packaged = package(source, fit(source, entrance, _notify), entrance, record.identity, _notify)
         return packaged, record.identity.service.application
 
@@ -106,11 +112,21 @@ def _package_before_ray_starts(project: ClassifierProject, entrance: Entrance) -
     """Package the plan for the single node that `serve.run` is about to start."""
     project.cache.service = None
     source = deployable(project)
+    _refuse_undone_or_refuted(project, entrance, source.plan)
     if len(local_hardware.hardware().gpus) > 1:
         raise Unavailable("this machine has several GPU types, which need one Ray node each; start them before bind")
 
     plan = plan_for_new_nodes(source, _notify).model_copy(update={"standbys": ()})
     return package(source, Target(plan, AnyNode(), is_local=True), entrance, None, _notify)
+
+
+def _refuse_undone_or_refuted(project: ClassifierProject, entrance: Entrance, plan: Plan) -> None:
+    """The user's replicas bind the project's own plan again, so a pinned release cannot take its place."""
+    history = read_history(project.cache, is_local=entrance.is_local)
+    if history.pinned is not None:
+        raise Unavailable(history.pin_notice)
+
+    refuse_refuted(project, plan)
 
 
 @dataclass(frozen=True)

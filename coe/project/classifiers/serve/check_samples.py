@@ -41,8 +41,8 @@ MAX_BYTES = 2 * 2**20
 """The size of a sample's inputs. It has at least one row, however large."""
 
 
-def sample_files(source: Deployable, plan: Plan, notify: Notify) -> Samples:
-    """Return the self-check's files, and tell the user whether they contain data."""
+def sample_files(source: Deployable, plan: Plan, notify: Notify, *, is_written: bool = False) -> Samples:
+    """Return the self-check's files, and tell the user whether they contain data. See `choose_origin`."""
     settings = source.file.service
     placements = [p for p in plan.placements if _can_check_itself(plan.pool.member(p.member))]
     if not settings.self_check or not placements:
@@ -51,7 +51,7 @@ def sample_files(source: Deployable, plan: Plan, notify: Notify) -> Samples:
         notify("self-check: skipped, because service.code names a folder in your own image")
         return NO_SAMPLES
 
-    origin, reason = choose_origin(source)
+    origin, reason = choose_origin(source, is_written=is_written)
     kept = source.kept_samples
     if kept is not None and (kept.origin == "synthetic" or origin != "synthetic"):
         return _by_deployment(placements, kept.texts, "synthetic" if kept.origin == "synthetic" else origin)

@@ -34,7 +34,8 @@ from coe.project.classifiers.project import ClassifierProject
 from coe.project.classifiers.serve.check_samples import sample_files
 from coe.project.classifiers.serve.entrance import Entrance
 from coe.project.classifiers.serve.kept_release import try_to_keep, with_current_digests, with_replaced_files
-from coe.project.classifiers.serve.replanned import plan_to_deploy, served_plan
+from coe.project.classifiers.serve.replanned import served_plan
+from coe.project.classifiers.serve.rollback import release_to_deploy
 from coe.project.classifiers.serve.serve_config import (
     file_references,
     fleet_notes,
@@ -81,14 +82,15 @@ class PackagedPlan:
 
 @contextmanager
 def deploying(project: ClassifierProject, entrance: Entrance, notify: Notify) -> Iterator[Deployment]:
-    """Lock the service on the connected cluster, and prepare the deployment of the project's own plan."""
+    """Lock the service on the connected cluster, and prepare the deployment of its plan or its pinned release."""
     unload_modules(project.folder)  # after `serve run --reload`, this process may have the previous version
 
-    with locked_service(project, entrance, notify) as record:
-        source = plan_to_deploy(project, entrance, record, notify)
-        yield Deployment(
-            package(source, fit(source, entrance, notify), entrance, record.identity, notify), record, notify
-        )
+    with (
+        locked_service(project, entrance, notify) as record,
+        release_to_deploy(project, entrance, None, record, notify) as (source, restored),
+    ):
+        packaged = package(source, fit(source, entrance, notify), entrance, record.identity, notify)
+        yield Deployment(packaged, record, notify, restored)
 
 
 @contextmanager
@@ -277,13 +279,6 @@ class Deployment:
         )
 
     def _warn_of_rollback(self, history: History) -> None:
-        if history.pinned is not None and not self._entrance.ends_pin:
-            self._notify(
-                "warning: this deploys the project's plan, not the release that `coe up --rollback` has pinned. "
-                f"`{history.up_command()}` returns to release {history.pinned.number} until the pin is ended: "
-                f"{history.up_command('--resume')}"
-            )
-
         if self._release is not None and (undone := history.find_undone(self._release)) is not None:
             # Python callers get no notes, but must learn of this.
             log.warning("this brings back the models of %s, which a rollback has undone", undone)

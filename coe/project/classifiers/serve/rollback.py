@@ -1,7 +1,7 @@
-"""Decides which release `coe up` deploys.
+"""Decides which release is deployed.
 
-A rollback drops the current release from the history, and pins the one before it. While there is a pin, `coe up`
-deploys that release instead of the project's plan, so that a schedule cannot bring back what was undone.
+A rollback drops the current release from the history, and pins the one before it. While there is a pin, every
+command deploys that release instead of the project's plan, so that a schedule cannot bring back what was undone.
 """
 
 from __future__ import annotations
@@ -13,7 +13,7 @@ from contextlib import contextmanager
 
 from coe.errors import InvalidInput, Problem
 from coe.project.classifiers.deployable import Deployable
-from coe.project.classifiers.live.refutation import live_evidence
+from coe.project.classifiers.live.refutation import live_evidence, refuse_refuted
 from coe.project.classifiers.project import ClassifierProject
 from coe.project.classifiers.serve.entrance import Entrance
 from coe.project.classifiers.serve.kept_release import has_files_in_image, restored_release
@@ -38,10 +38,13 @@ def release_to_deploy(
 
     Raises:
         InvalidInput: There is no such release, or something that it needs is gone or has changed.
+        CannotCertify: Audits have refuted the certificate of the project's plan.
     """
     history = read_history(project.cache, is_local=entrance.is_local)
     if switch == "resume" or (switch is None and history.pinned is None):
-        yield plan_to_deploy(project, entrance, record, notify), None
+        source = plan_to_deploy(project, entrance, record, notify)
+        refuse_refuted(project, source.plan)
+        yield source, None
         return
 
     _refuse_files_in_image(project, history)

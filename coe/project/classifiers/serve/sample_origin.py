@@ -8,8 +8,11 @@ from coe.project.classifiers.deployable import Deployable
 from coe.storage.permissions import are_public
 
 
-def choose_origin(source: Deployable) -> tuple[Origin, str]:
-    """Return the source of the self-check's inputs, and the reason if they are synthetic."""
+def choose_origin(source: Deployable, *, is_written: bool = False) -> tuple[Origin, str]:
+    """Return the source of the self-check's inputs, and the reason if they are synthetic.
+
+    With `is_written`, they go into a cluster folder, from which images are built.
+    """
     data = source.data
     if _ignores_samples(source):
         return "synthetic", f"{IGNORE} excludes {FOLDER}"
@@ -19,14 +22,12 @@ def choose_origin(source: Deployable) -> tuple[Origin, str]:
         return "synthetic", f"{data.missing} is not on this machine"
     if _is_from_another_clone(source):
         return "synthetic", "another clone has this release's rows"
-    if are_public(data.row_files):
-        return "data", ""
 
-    # A file's mode does not decide who can read a bucket or pull an image.
-    for key in ("code", "image"):
-        if getattr(source.file.service, key) is not None:
-            return "synthetic", f"the data is not readable by all users, and others may have access to service.{key}"
-    return "private data", ""
+    settings = source.file.service
+    is_published = is_written or settings.code is not None or settings.image is not None
+    if is_published and settings.self_check != "rows":
+        return "synthetic", "others may read an image or a bucket; for real rows, write `service: {self_check: rows}`"
+    return "data" if are_public(data.row_files) else "private data", ""
 
 
 def keeps_deployed_rows(source: Deployable) -> bool:

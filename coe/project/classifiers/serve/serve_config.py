@@ -21,6 +21,7 @@ from coe.members.remote import is_uri
 from coe.members.server_entry import server_of
 from coe.project.classifiers.check.scaling_notes import ceiling_notes, deployment_notes
 from coe.project.classifiers.deployable import Deployable, with_results
+from coe.project.classifiers.live.refutation import refuse_refuted
 from coe.project.classifiers.serve.check_samples import sample_files
 from coe.project.classifiers.serve.deployed_project import report_settings
 from coe.project.classifiers.serve.sample_origin import keeps_deployed_rows
@@ -130,6 +131,7 @@ def write_cluster_files(project: ClassifierProject, folder: Path, trial: Offer |
     refuse_own_folder(project, folder)
     source = with_results(project, project.deployment_record(project.plan()))
     plan = source.plan
+    refuse_refuted(project, plan)
     if trial is not None and not any(offer.accelerators_per_node for offer in plan.offers):
         rule = "needs a plan with GPUs, because the nodes' image has no GPU packages otherwise"
         raise InvalidInput(Problem("--trial", rule, trial.node_type, "put a model on that type under `placement`"))
@@ -146,7 +148,7 @@ def write_cluster_files(project: ClassifierProject, folder: Path, trial: Offer |
         return project_serve_config(source, plan, "cluster", code, is_apart=is_apart, tokens=tokens)
 
     notes: list[str] = []
-    samples = sample_files(source, plan, notes.append)
+    samples = sample_files(source, plan, notes.append, is_written=True)
 
     references = list(file_references(plan).values())
     notes += write_files(project, plan, references, config, folder, samples, report_settings(project), trial=trial)

@@ -36,6 +36,7 @@ from coe.methods.gate_learner import LogisticGateLearner
 from coe.planner.call_prices import call_prices
 from coe.project.cache import digest
 from coe.project.classifiers.keys.cascade_key import parse_tiers
+from coe.project.classifiers.stages.assumptions import check_sample
 from coe.project.classifiers.stages.distillation import Distillation
 from coe.project.classifiers.stages.earlier_fronts import COSTS, THRESHOLDS, earlier_fronts, keep_replaced_front
 from coe.project.classifiers.stages.error_budget import ErrorBudget
@@ -97,6 +98,7 @@ class Cascades:
         Raises:
             NotCertified: No configuration of the explicit cascade passes, or no cascade has the required gain.
         """
+        self._predictions.check_assumptions()
         check_students_exist(self._project, self._students)
         is_explicit = bool(self._project.file.cascade)
 
@@ -392,11 +394,26 @@ class Cascades:
 
     def _certify(self, front: Front) -> tuple[Cascade, ...]:
         """Return the cascades that pass, of a front and of those that it has replaced. A new test is recorded."""
+        fronts = self._fronts_to_certify(front)
+        for number, tested in enumerate(fronts):
+            self._check_sample(tested, f"duplicates-{number}")
+
         budget = self._error_budget()
-        passed = self._test_all(self._fronts_to_certify(front), front, budget.looks, "certified")
+        passed = self._test_all(fronts, front, budget.looks, "certified")
 
         budget.record(_looks_of(passed))
         return passed
+
+    def _check_sample(self, front: Front, name: str) -> None:
+        """Raise `InvalidInput` if duplicates may decide a front's test. That they do not is stored under a name."""
+        table = self._predictions.table()
+
+        def check() -> bool:
+            check_sample(self._project, front, table)
+            return True
+
+        if table.duplicates:
+            stored_result(self._project.cache, name, bool, (front, table, table.duplicates), check)
 
     def _fronts_to_certify(self, front: Front) -> Sequence[Front]:
         earlier = self._earlier_fronts(self._front_file)

@@ -17,7 +17,7 @@ import numpy as np
 from coe.cascade.search import search
 from coe.cascade.space import Space
 from coe.data.dataset import DataSet
-from coe.errors import CoeError, InvalidInput, gathered
+from coe.errors import CoeError, gathered
 from coe.members.base import make_runner
 from coe.members.checks.preflight import COMPARED_ROWS, FirstLook, compared, first_look
 from coe.members.code import fingerprint
@@ -31,8 +31,8 @@ from coe.types import Member, Pool
 from coe.types.base import significant
 
 CLASSES_FILE = "classes.json"
-WARNING_ROWS = 8
-"""The rows on which `compare_or_warn` compares a model, which may take seconds for each."""
+FEW_ROWS = 8
+"""The rows on which `compare_on_few_rows` compares a model, which may take seconds for each."""
 LONG_RUN_S = 20.0
 """A full run that takes at least this long is worth a search on the sample, to predict the savings."""
 LIKELY_SAVINGS_BELOW = 0.75
@@ -91,7 +91,7 @@ def run_preflight(project: ProjectFolder, pool: Pool, data: DataSet, *, is_resum
 
     local = [member for member in pool.members if not member.traits.is_remote]
     if is_resumed:
-        new = [member for member in local if member.traits.loads_hub_model and not _record(project, "compared", member)]
+        new = [member for member in local if member.traits.loads_hub_model and not _record(project, member)]
         _compare(project, pool, new, data, COMPARED_ROWS)
         return None
 
@@ -101,28 +101,22 @@ def run_preflight(project: ProjectFolder, pool: Pool, data: DataSet, *, is_resum
         return first_look(local_pool, project.folder, data, partial(project.progress, "running the models on a sample"))
 
 
-def compare_or_warn(project: ProjectFolder, pool: Pool, data: DataSet) -> None:
+def compare_on_few_rows(project: ProjectFolder, pool: Pool, data: DataSet) -> None:
     """Compare a teacher, or the models of a project without labels, with their pipelines.
 
-    A difference is only a warning, since the guarantee then refers to the outputs that coe computes.
+    Raises:
+        InvalidInput: A model differs from its pipeline.
     """
     for member in pool.members:
         is_users = member.traits.loads_hub_model and member.name in project.file.models
-        if is_users and not _is_compared(project, member):
-            try:
-                _compare(project, pool, [member], data, WARNING_ROWS)
-            except InvalidInput as error:  # if the model itself is invalid, running it raises the same error
-                project.cache.store_text(*_record_key(project, "mismatched", member), f"{error}.")
+        if is_users and not _record(project, member):
+            _compare(project, pool, [member], data, FEW_ROWS)
 
 
 def pipeline_comparisons(project: ProjectFolder, pool: Pool) -> tuple[str, ...]:
     """Return a sentence for each model whose current version matches its pipeline."""
-    return tuple(filter(None, (_latest_record(project, "compared", member) for member in pool.members)))
-
-
-def pipeline_warnings(project: ProjectFolder, pool: Pool) -> tuple[str, ...]:
-    """Return a sentence for each model in which `compare_or_warn` found a difference."""
-    return tuple(filter(None, (_latest_record(project, "mismatched", member) for member in pool.members)))
+    # A model whose outputs are kept after an upgrade is not compared again.
+    return tuple(filter(None, (_record(project, member, survives_upgrade=True) for member in pool.members)))
 
 
 def _compare(project: ProjectFolder, pool: Pool, members: Sequence[Member], data: DataSet, rows: int) -> None:
@@ -132,31 +126,21 @@ def _compare(project: ProjectFolder, pool: Pool, members: Sequence[Member], data
     progress = partial(project.progress, "loading and testing the models")
     results = compared(pool.model_copy(update={"members": tuple(members)}), project.folder, data, progress, rows)
     for member in (member for member in members if results[member.name]):
-        project.cache.store_text(*_record_key(project, "compared", member), f"{member.name} {results[member.name]}.")
+        project.cache.store_text(*_record_key(project, member), f"{member.name} {results[member.name]}.")
 
 
-def _is_compared(project: ProjectFolder, member: Member) -> bool:
-    """Return whether this release has compared a model, with either result."""
-    return bool(_record(project, "compared", member) or _record(project, "mismatched", member))
-
-
-def _latest_record(project: ProjectFolder, kind: str, member: Member) -> str:
-    """Return this release's result, or else an earlier one's: a model whose outputs are kept is not compared again."""
-    return _record(project, kind, member, survives_upgrade=not _is_compared(project, member))
-
-
-def _record(project: ProjectFolder, kind: str, member: Member, *, survives_upgrade: bool = False) -> str:
+def _record(project: ProjectFolder, member: Member, *, survives_upgrade: bool = False) -> str:
     """Return the stored result of a comparison of this version of a model, or an empty string."""
     if not member.traits.loads_hub_model:
         return ""
 
-    name, inputs = _record_key(project, kind, member)
+    name, inputs = _record_key(project, member)
     is_fresh = project.cache.is_fresh(name, inputs, survives_upgrade=survives_upgrade)
     return files.read_text(project.cache.path(name)) if is_fresh else ""
 
 
-def _record_key(project: ProjectFolder, kind: str, member: Member) -> tuple[str, dict[str, str]]:
-    return f"{kind}/{digest(member.name)[:16]}.txt", {"model": fingerprint(member, project.folder)}
+def _record_key(project: ProjectFolder, member: Member) -> tuple[str, dict[str, str]]:
+    return f"compared/{digest(member.name)[:16]}.txt", {"model": fingerprint(member, project.folder)}
 
 
 def early_results(preflight: FirstLook, total_rows: int, promise: Promise | None) -> Iterator[str]:

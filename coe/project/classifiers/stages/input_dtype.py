@@ -74,17 +74,16 @@ def _with_tensors(project: ProjectFolder, settings: Data, rows: DataSet) -> Data
     return replace(rows, x=join_tensors(where, arrays, layout, flat_dtype(layout)))
 
 
-def rounding_notes(settings: Data, pool: Pool, x: NDArray[Any]) -> Iterator[str]:
-    """Yield a warning if float32 rounds integers for a model that could take them exactly."""
+def rounding_problems(project: ProjectFolder, settings: Data, pool: Pool, x: NDArray[Any]) -> Iterator[Problem]:
+    """Yield a problem if float32 rounds integers for a model that could take them exactly."""
     names = [member.name for member in pool.members if member.traits.calls_function or member.traits.loads_onnx_graph]
     if not names or settings.dtype is not None or settings.tensors or x.dtype != np.float32:
         return
 
     if max(x.max(), -x.min()) >= WHOLE_BELOW and (x == np.floor(x)).all():
-        yield (
-            f"{settings.file} has integers above {WHOLE_BELOW:,}, which are rounded to float32 for {', '.join(names)}. "
-            "If they are IDs, add `dtype: int64` to `data`; otherwise, add `dtype: float32`."
-        )
+        rule = f"must say how {', '.join(names)} should get integers above {WHOLE_BELOW:,}, which float32 rounds"
+        remedy = "if they are IDs, add `dtype: int64` to `data`; otherwise, add `dtype: float32`"
+        yield Problem(location(project, "data.dtype"), rule, remedy=remedy)
 
 
 def _needs_integers(project: ProjectFolder, x: NDArray[Any]) -> bool:

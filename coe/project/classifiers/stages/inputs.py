@@ -12,7 +12,6 @@ from pathlib import Path
 from coe.data.dataset import DataSet, content_hashes, positions_of, read_data
 from coe.data.labels import listed, spelled
 from coe.data.table_files import is_table, parts_by_content
-from coe.data.time_order import describe_time_order
 from coe.errors import CoeError, Command, InvalidInput, Problem, Remedy, gathered
 from coe.members.code import fingerprint
 from coe.members.deployment_entry import with_corrected_reading
@@ -25,7 +24,7 @@ from coe.members.shorthand import member_from
 from coe.project.cache import digest, file_digest
 from coe.project.classifiers.keys.remedy_lines import guarantee_line, with_project_values
 from coe.project.classifiers.stages import hub_models, long_texts, multi_label
-from coe.project.classifiers.stages.input_dtype import rounding_notes, with_input_dtype
+from coe.project.classifiers.stages.input_dtype import with_input_dtype
 from coe.project.classifiers.stages.input_options import infer_input_options, with_input_options
 from coe.project.classifiers.stages.log_classes import classes_in_log
 from coe.project.classifiers.stages.model_inputs import model_inputs, with_text_columns
@@ -144,7 +143,7 @@ class Inputs:
         if not (rows.is_picture or rows.found.has_images):
             members = [_with_pipelined_tokenization(member) for member in members]
 
-        members = [long_texts.with_long_texts(member, project.file.long_texts) for member in members]
+        members = [long_texts.with_long_texts(member, project.file, is_text=rows.is_text) for member in members]
 
         settings = data_settings(project)
         if settings.answers is not None:
@@ -203,7 +202,7 @@ class Inputs:
             table = multi_label.with_exact_sets(self._project, self.pool, self._file_rows, table)
         if self.rows.blocks is not None:
             table = replace(table, blocks=self.rows.blocks[positions_of(table.items, self.rows)])
-        return table
+        return replace(table, duplicates=self.rows.duplicates) if self.rows.duplicates else table
 
     def notes(self) -> list[Note]:
         """Return the warnings about the data, and about the options that were inferred."""
@@ -211,11 +210,6 @@ class Inputs:
 
     def _data_notes(self) -> Iterator[Note]:
         project = self._project
-        summary = self.rows.found
-        for column in () if summary is None else summary.repeated_ids:
-            yield Note("repeated_ids", str(with_project_values(column.warning(data_settings(project).file), project)))
-        if summary is not None and summary.sorted_by:
-            yield Note("sorted_by_time", _time_order_warning(project, summary.sorted_by))
 
         for member in self.pool.members:
             if member.score and is_scale_open(
@@ -237,8 +231,6 @@ class Inputs:
                 "With `differs`, `prevalence` weights rows by the reference model's answers, and not by their labels. "
                 "If you oversampled rows by label, the certificate may not hold: use `accuracy` instead.",
             )
-
-        yield from with_code("rounded_integers", rounding_notes(data_settings(project), self.pool, self.rows.x))
 
     def long_row_notes(self, members: Sequence[Member]) -> Iterator[Note]:
         """Yield the notes on the rows that exceed these models' token limits."""
@@ -315,7 +307,7 @@ def read_rows(project: ProjectFolder) -> DataSet:
         read_data,
         project.folder / settings.file,
         label=settings.label,
-        sample=settings.sample,
+        sample=settings.sample if "sample" in settings.model_fields_set else None,
         trained_on=[project.folder / name for name in settings.trained_on],
         read_by=read_by,
         inputs=replace(inputs, may_read_time=settings.time is not None and _has_opaque_model(project)),
@@ -340,12 +332,6 @@ def _has_opaque_model(project: ProjectFolder) -> bool:
         members = [member_from(name, entry, project.folder) for name, entry in project.file.models.items()]
         return any(member.traits.calls_function or member.traits.is_remote for member in members)
     return False
-
-
-def _time_order_warning(project: ProjectFolder, column: str) -> str:
-    keys = DataKeys(file=data_settings(project).file, time=column)
-    warning = Remedy(f"{describe_time_order(column)} write ", keys, ".")
-    return str(with_project_values(warning, project))
 
 
 def models_read_image_files(project: ProjectFolder) -> bool:

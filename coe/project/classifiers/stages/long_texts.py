@@ -42,14 +42,28 @@ def is_configured(file: ProjectFile) -> bool:
     """Return whether the project or one of its models' entries chooses `long_texts`."""
     entries = [entry for entry in file.models.values() if isinstance(entry, dict)]
     options = [entry["options"] for entry in entries if isinstance(entry.get("options"), dict)]
-    return file.long_texts != "truncate" or any("long_texts" in keys for keys in (*entries, *options))
+    return (
+        file.long_texts != "truncate"
+        or _reads_whole_texts(file)
+        or any("long_texts" in keys for keys in (*entries, *options))
+    )
 
 
-def with_long_texts(member: Member, choice: str) -> Member:
-    """Return a transformer with the project's choice as its option, unless it has its own or that is the default."""
+def with_long_texts(member: Member, file: ProjectFile, *, is_text: bool) -> Member:
+    """Return a transformer with the project's choice as its option, unless it has its own or truncates."""
+    choice = file.long_texts
+    if is_text and _reads_whole_texts(file):
+        has_scores = file.is_multi_label or member.threshold is not None or member.score is not None
+        choice = "windows" if has_scores and not member.is_prompted else "reject"
+
     if not member.traits.loads_hub_model or choice == "truncate":
         return member
     return member.model_copy(update={"options": {"long_texts": choice} | member.options})
+
+
+def _reads_whole_texts(file: ProjectFile) -> bool:
+    """Return whether the default is not to truncate, since the harmful part may follow the token limit."""
+    return "long_texts" not in file.model_fields_set and (file.is_multi_label or bool(file.moderation))
 
 
 def _choice_of(member: Member) -> str:

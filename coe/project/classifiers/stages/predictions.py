@@ -21,13 +21,12 @@ from numpy.typing import NDArray
 
 from coe.cascade.search import SPLIT
 from coe.data.dataset import DataSet
-from coe.data.images import has_16_bits
 from coe.data.labels import listed
 from coe.data.records import as_dicts
-from coe.errors import CoeError, InvalidInput, gathered
+from coe.errors import CoeError, InvalidInput, Problem, gathered
 from coe.members.checks import library_answers
-from coe.members.checks.batch_effects import batch_effect_notes
-from coe.members.checks.class_order import FEWEST_ROWS
+from coe.members.checks.batch_effects import check_batch_effects
+from coe.members.checks.class_order import FEWEST_ROWS, refuse_other_order
 from coe.members.checks.majority import no_better_than_majority
 from coe.members.checks.one_class import one_class_warning
 from coe.members.checks.staleness import asked_again, without_rounding_changes
@@ -35,7 +34,7 @@ from coe.members.code import fingerprint
 from coe.members.packaged.mlflow_models import is_mlflow_uri
 from coe.project.by_class import named
 from coe.project.cache import digest
-from coe.project.classifiers.stages import hub_models, prompted_models
+from coe.project.classifiers.stages import assumptions, hub_models, prompted_models
 from coe.project.classifiers.stages.distillation import Distillation
 from coe.project.classifiers.stages.inputs import Inputs, data_settings
 from coe.project.classifiers.stages.item_sizes import item_sizes
@@ -56,7 +55,7 @@ REVISIONS_FILE = "revisions.json"
 CHECKPOINT_INTERVAL_S = 5.0
 """While models run, the finished ones' predictions are stored at most this often."""
 INSPECTED_ROWS = 100
-"""The number of rows that are searched for zeros and for 16-bit images."""
+"""The number of rows that are searched for zeros."""
 
 
 class Predictions:
@@ -78,15 +77,24 @@ class Predictions:
         """Return every model's predictions for every row. Only new or changed models are run.
 
         Raises:
-            InvalidInput: A model's answers differ from those of its library's own `predict`, or from its replies.
+            InvalidInput: A model's answers differ from those of its library's own `predict`, or from its replies,
+                or depend on its batch.
         """
         self._verify_cache()
         table = self.unverified_table()
-        self._compare_with_libraries()
+        self._test_models()
         pool = self._students.pool
         unlogged = pool.model_copy(update={"members": tuple(m for m in pool.members if not m.logged)})
         prompted_models.check_replies(self._project, unlogged, self._students.data)
         return table
+
+    def check_assumptions(self) -> None:
+        """Raise `InvalidInput` if a certificate would rest on a guess about the rows or the classes."""
+        assumptions.check_rows(self._project, self._inputs.rows, self._inputs.pool)
+
+        table = self.table()
+        assumptions.check_classes(self._project, self._inputs.rows.found, table)
+        self._check_class_order(table)
 
     def held_out_table(self) -> PredictionTable:
         """Return the predictions that the served models repeat, which out-of-fold outputs are not."""
@@ -132,17 +140,11 @@ class Predictions:
         data = self._students.data
         first_rows = data.x[:INSPECTED_ROWS]
 
-        yield from self._compare_with_libraries()
-        yield from with_code("differs_from_pipeline", hub_models.pipeline_warnings(self._project, pool))
+        yield from self._test_models()
         yield from prompted_models.reply_warnings(self._project, pool, data.x)
         yield from with_code("quantized_checkpoint", prompted_models.quantization_warnings(self._project, pool))
         yield from with_code("one_class_answers", self._one_class_warning(table))
         yield from self._class_order_notes()
-
-        for member in self._inputs.pool.members:
-            if member.traits.loads_torch_module or member.traits.loads_onnx_graph:
-                test = partial(batch_effect_notes, member, pool, self._project.folder, data.x)
-                yield from self._test_notes("batches", member, test)
 
         for member in pool.members:
             if is_mlflow_uri(member.description):
@@ -161,31 +163,48 @@ class Predictions:
                 "model may go unnoticed. Turn off dropout and sampling, or fix the seed.",
             )
 
-        from_hub = [member.name for member in pool.members if member.traits.loads_hub_model]
-        if from_hub and data.is_picture and any(map(has_16_bits, first_rows[:, 0])):
+    def _class_order_notes(self) -> Iterator[Note]:
+        if reading := self._unconfirmed_reading():
             yield Note(
-                "images_clipped",
-                f"The images are 16-bit, and for {', '.join(from_hub)} every value above 255 is clipped to white, as "
-                "in transformers pipelines. If you rescaled them for training, save them rescaled, or wrap the model "
-                "in a function.",
+                "assumed_class_order",
+                f"{self._project.file.reference} returned {reading}. No labels confirm that its classes are in the "
+                f"order {listed(self._students.pool.classes)}. If they are not, correct `data.classes`, or return the "
+                "classes by name.",
             )
 
-    def _class_order_notes(self) -> Iterator[Note]:
-        """Show how the reference model is read, if neither names nor labels confirm the order of its classes."""
+    def _unconfirmed_reading(self) -> str:
+        """Return how the reference model is read, if neither names nor labels confirm the order of its classes."""
         file = self._project.file
         pool = self._students.pool
         if not file.is_label_free or file.reference not in file.models:
-            return
+            return ""
 
-        member = pool.member(file.reference)
         are_positions = pool.classes == tuple(map(str, range(len(pool.classes))))
         has_labels = (self._inputs.rows.y >= 0).sum() >= 4 * FEWEST_ROWS
-        if not are_positions and not has_labels and (reading := RowOutputs(self._project, pool, member).reading()):
-            yield Note(
-                "assumed_class_order",
-                f"{member.name} returned {reading}. No labels confirm that its classes are in the order "
-                f"{listed(pool.classes)}. If they are not, correct `data.classes`, or return the classes by name.",
-            )
+        return "" if are_positions or has_labels else self._reading(pool.member(file.reference))
+
+    def _reading(self, member: Member) -> str:
+        return RowOutputs(self._project, self._students.pool, member).reading()
+
+    def _check_class_order(self, table: PredictionTable) -> None:
+        """Refuse an order of the reference's classes that nobody has stated, or that another model contradicts."""
+        if not (reading := self._unconfirmed_reading()):
+            return
+
+        project = self._project
+        pool = self._students.pool
+        reference = pool.member(project.file.reference)
+        if not data_settings(project).classes:
+            rule = f"must list the classes in the order of {reference.name}'s outputs, which too few labels confirm"
+            remedy = "write them there, or return the classes by name"
+            raise InvalidInput(Problem(location(project, "data.classes"), rule, reading, remedy))
+
+        # A model that names its classes stands in for the labels.
+        answers = table.outputs([reference.name]).answers[:, 0]
+        for member in self._inputs.pool.members:
+            if member.name != reference.name and not self._reading(member):
+                named = table.outputs([member.name]).answers[:, 0]
+                refuse_other_order(reference, pool.classes, answers[named >= 0], named[named >= 0], pool.classes)
 
     def _one_class_warning(self, table: PredictionTable) -> Iterator[str]:
         file = self._project.file
@@ -253,7 +272,7 @@ class Predictions:
         run = partial(run_models, project, pool, data, out_of_fold=self._students.out_of_fold_predictions)
         is_resumed = any(RowOutputs(project, pool, member).exists() for member in pool.members)
         if project.file.is_label_free:
-            hub_models.compare_or_warn(project, pool, data)
+            hub_models.compare_on_few_rows(project, pool, data)
             return run(progress, checkpoint)
 
         # Under cross-validation, the sample is of rows that the students know.
@@ -427,10 +446,10 @@ class Predictions:
         cache = self._project.cache
         return dict(cache.read_json(REVISIONS_FILE)) if cache.recorded_inputs(REVISIONS_FILE) else {}
 
-    # --- Comparing with the models' libraries -------------------------------------------------------------------------
+    # --- Testing the models -------------------------------------------------------------------------------------------
 
-    def _compare_with_libraries(self) -> list[Note]:
-        """Compare each new or changed model with its library's own `predict`, and return all models' warnings."""
+    def _test_models(self) -> list[Note]:
+        """Test each new or changed model against its library's `predict` and on single rows. Return the warnings."""
         fingerprints = self._model_fingerprints()
         if self._last_comparison is not None and self._last_comparison[0] == fingerprints:
             return self._last_comparison[1]
@@ -446,12 +465,26 @@ class Predictions:
                 "library", member, lambda: library_answers.compare(member, pool, project.folder, read_sample())
             )
 
+        def test_batches(member: Member) -> list[Note]:
+            def run() -> list[Note]:
+                check_batch_effects(member, pool, project.folder, data.x)
+                return []
+
+            return self._test_notes("batches", member, run)
+
         comparisons = [
             partial(compare, member)
             for member in self._inputs.pool.members
             if member.traits.has_library_answers and data.x.ndim == 2 and not pool.labels
         ]
-        warnings = [warning for of_model in gathered(*comparisons) for warning in of_model]
+        # Models from the Hub are compared with their pipelines instead, which run each row alone.
+        batch_tests = [
+            partial(test_batches, member)
+            for member in self._inputs.pool.members
+            if member.traits.is_local and not member.traits.loads_hub_model and not member.logged
+        ]
+
+        warnings = [warning for of_model in gathered(*comparisons, *batch_tests) for warning in of_model]
         self._last_comparison = (fingerprints, warnings)
         return warnings
 

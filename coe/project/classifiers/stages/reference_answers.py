@@ -62,7 +62,7 @@ def reference_predictions(
     if len(new_rows):
         project.cache.prepare_write(REFERENCE_FILE)
         confirm_requests(pool, len(new_rows))
-        hub_models.compare_or_warn(project, pool, rows)
+        hub_models.compare_on_few_rows(project, pool, rows)
 
     # A hosted model's answers are paid for, so they are stored after each chunk.
     chunk_size = REQUESTS if member.traits.is_api else max(1, len(new_rows))
