@@ -26,6 +26,7 @@ CLOUDS = {
     "gcp": {"machines": ["gcp/g2-standard-4"]},
 }
 """The keys of the example's `coe.yaml` that each cloud replaces."""
+LEDGERS = {"aws": "s3://example/ledger", "gcp": "gs://example/ledger"}
 LEFT_OUT = ("coe", "project", "tokens.yaml", "Dockerfile", "requirements.txt", "*.service", "wheels")
 """Copies of the program and the models, and files that name versions and users of the machine that writes them."""
 
@@ -38,8 +39,8 @@ def write_all(target: Path) -> None:
         shutil.copytree(EXAMPLE, project, ignore=shutil.ignore_patterns(".coe"))
         files.write(project / "tokens.yaml", BearerTokens(tokens=()))
         example = files.yaml_mapping(EXAMPLE / "coe.yaml") | {"memory_gib": {}}  # their real memory
-        example |= {"service": {"access": {"tokens": "tokens.yaml"}, "ledger": {"parquet": "s3://example/ledger"}}}
         for cloud, keys in CLOUDS.items():
+            example["service"] = {"access": {"tokens": "tokens.yaml"}, "ledger": {"parquet": LEDGERS[cloud]}}
             files.write_text(project / "coe.yaml", files.to_yaml(example | keys))
             write_cluster_files(coe.open(project), written)
             serve = written / "serve.yaml"

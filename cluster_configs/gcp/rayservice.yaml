@@ -613,7 +613,7 @@ spec:
           max_part_hours: 24.0
           compress: false
           max_waiting: 100000
-          parquet: s3://example/ledger
+          parquet: gs://example/ledger
         access:
           kind: access
           version: 1
@@ -653,11 +653,11 @@ spec:
             coe.dev/service: digits
             coe.dev/rayservice: digits
             coe_project: digits
-            coe.dev/revision: re168cd0f63fa
+            coe.dev/revision: rea71419adf6a
         spec:
           containers:
           - name: ray-head
-            image: coe-digits:97d9554aa26b
+            image: coe-digits:c4f67daf41da
             env:
             - name: RAY_SERVE_THROUGHPUT_OPTIMIZED
               value: '1'

@@ -7,4 +7,4 @@ models:
   large: deployed
 service:
   ledger:
-    parquet: s3://example/ledger
+    parquet: gs://example/ledger

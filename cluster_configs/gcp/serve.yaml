@@ -607,7 +607,7 @@ applications:
       max_part_hours: 24.0
       compress: false
       max_waiting: 100000
-      parquet: s3://example/ledger
+      parquet: gs://example/ledger
     access:
       kind: access
       version: 1
