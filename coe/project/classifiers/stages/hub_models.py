@@ -27,6 +27,7 @@ from coe.project.cache import ProjectCache, digest
 from coe.project.folder import ProjectFolder
 from coe.project.promise import Promise
 from coe.storage import files
+from coe.storage.migrations.comparisons import tolerated_mismatch
 from coe.types import Member, Pool
 from coe.types.base import significant
 
@@ -111,6 +112,15 @@ def compare_on_few_rows(project: ProjectFolder, pool: Pool, data: DataSet) -> No
         is_users = member.traits.loads_hub_model and member.name in project.file.models
         if is_users and not _record(project, member):
             _compare(project, pool, [member], data, FEW_ROWS)
+
+
+def compare_mismatched_again(project: ProjectFolder, pool: Pool, data: DataSet) -> None:
+    """Compare the models with a stored mismatch. Their outputs may be cached, so that nothing else would."""
+    for member in pool.members:
+        if member.traits.loads_hub_model and not _record(project, member):
+            name, inputs = _record_key(project, member)
+            if project.cache.is_fresh(tolerated_mismatch(name), inputs, survives_upgrade=True):
+                _compare(project, pool, [member], data, FEW_ROWS)
 
 
 def pipeline_comparisons(project: ProjectFolder, pool: Pool) -> tuple[str, ...]:

@@ -93,6 +93,7 @@ class Predictions:
         assumptions.check_rows(self._project, self._inputs.rows, self._inputs.pool)
 
         table = self.table()
+        hub_models.compare_mismatched_again(self._project, self._inputs.pool, self._inputs.rows)
         assumptions.check_classes(self._project, self._inputs.rows.found, table)
         self._check_class_order(table)
 
