@@ -1,7 +1,7 @@
 """Measure how often certificates are wrong, by resampling a population with known error rates.
 
-    python -m benchmarks.classifiers.coverage [--resamples 1000] [--data FOLDER | --groups | --edits | --folds]
-         [--json OUT]
+    python -m benchmarks.classifiers.coverage [--resamples 1000] [--data FOLDER | --groups | --edits | --folds
+         | --defaults] [--json OUT]
 
 The population is simulated models with correlated errors, or with --data the recorded predictions of real models (a
 folder as for `benchmarks.classifiers.cascades`). The sequence of thresholds is fixed on other items. Each resample is certified
@@ -19,6 +19,8 @@ With --groups, the rows come in groups of equal and unequal sizes: see `benchmar
 
 `disagreement, cross-validated` trains a student on each resample, and --folds runs only that: see
 `benchmarks.classifiers.coverage_folds`.
+
+With --defaults, the rows repeat, share IDs or drift: see `benchmarks.classifiers.coverage_defaults`.
 """
 
 from __future__ import annotations
@@ -31,6 +33,7 @@ from typing import get_args
 
 import numpy as np
 
+from benchmarks.classifiers.coverage_defaults import covered_under_defaults
 from benchmarks.classifiers.coverage_edits import wrong_histories
 from benchmarks.classifiers.coverage_folds import ROWS, Kind, wrong_certificates
 from benchmarks.classifiers.coverage_groups import covered_with_groups
@@ -241,8 +244,13 @@ def main() -> None:
     rows.add_argument("--groups", action="store_true", help="simulated rows that come in groups")
     rows.add_argument("--edits", action="store_true", help="only the histories of edited costs")
     rows.add_argument("--folds", action="store_true", help="only the cross-validated students")
+    rows.add_argument("--defaults", action="store_true", help="only dependent rows under default settings")
     parser.add_argument("--json", metavar="OUT")
     args = parser.parse_args()
+    if args.defaults:
+        rows_by_kind = covered_under_defaults(args.resamples, np.random.default_rng(17))
+        publish("coverage under defaults", list(rows_by_kind), args.json)
+        return
     if args.edits:
         publish("coverage with edits", covered_with_edits(args.resamples), args.json)
         return

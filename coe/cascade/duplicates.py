@@ -12,6 +12,7 @@ from coe.errors import InvalidInput, Problem
 from coe.types import Cascade, FloatArray, Front
 from coe.types.tables import PredictionTable
 
+_RULE = "must say whether duplicate rows count"
 _MIN_EXCESS_ROWS = 3
 _MIN_EXCESS_SHARE = 0.1
 """Duplicates may exceed the limit by a few rows, or by this share of it, since chance explains that much."""
@@ -19,10 +20,11 @@ _STANDARD_ERRORS = 1.645
 """The approximate margin of a certificate."""
 
 
-def check_duplicates(front: Front, table: PredictionTable, where: str, remedy: str) -> None:
+def check_duplicates(front: Front, table: PredictionTable, where: str, remedy: str, distinct_rows: int = 0) -> None:
     """Raise `InvalidInput` if a cascade may pass on the distinct items, and fail if their duplicates count too.
 
-    This can only withhold a certificate, so it spends no error budget.
+    This can only withhold a certificate, so it spends no error budget. `distinct_rows` is the number of all items,
+    if the table lacks those that models were trained on.
     """
     if not table.duplicates or front.is_for_budget:
         return
@@ -30,6 +32,13 @@ def check_duplicates(front: Front, table: PredictionTable, where: str, remedy: s
     duplicates = np.array([table.duplicates.get(item, 0) for item in table.items.tolist()])
     rows = len(table) + int(duplicates.sum())
     limit = front.epsilon
+
+    # Nothing is known about the answer to a training row, so none may be frequent enough to exceed the limit alone.
+    most_unseen = max((table.duplicates[item] for item in table.duplicates.keys() - set(table.items)), default=0)
+    unseen_share = most_unseen / (max(distinct_rows, len(table)) + sum(table.duplicates.values()))
+    if most_unseen > _MIN_EXCESS_ROWS and unseen_share > abs(limit):
+        found = f"a training row with {most_unseen:,} duplicates, which are {unseen_share:.1%} of all rows"
+        raise InvalidInput(Problem(where, _RULE, found, remedy))
 
     allowed = limit * duplicates.sum() + max(_MIN_EXCESS_ROWS, _MIN_EXCESS_SHARE * abs(limit) * rows)
     tested_rows = max(1, int((table.splits == "certification").sum()))
@@ -45,7 +54,7 @@ def check_duplicates(front: Front, table: PredictionTable, where: str, remedy: s
                 f"{point.cascade.in_words} loses {losses.mean():.1%} of the distinct rows, and {traffic_loss:.1%} "
                 f"with their {duplicates.sum():,} duplicates"
             )
-            raise InvalidInput(Problem(where, "must say whether duplicate rows count", found, remedy))
+            raise InvalidInput(Problem(where, _RULE, found, remedy))
 
 
 def _losses(cascade: Cascade, front: Front, table: PredictionTable) -> FloatArray:

@@ -1,13 +1,13 @@
 """Rare classes, of which a cascade can lose much without missing its overall guarantee.
 
-`recall_losses` is the check behind the warnings of every interface. `automatic_limits` resolves `each_class: auto`.
-
-The check only warns, because a limit would change the user's guarantee.
+`automatic_limits` resolves `each_class: auto`. `recall_losses` finds the losses that no limit covers, because a class
+has too few rows or the user has turned limits off.
 """
 
 from __future__ import annotations
 
 from collections.abc import Collection, Mapping
+from functools import cache
 
 import numpy as np
 
@@ -92,6 +92,12 @@ def automatic_limits(sample: PredictionTable, delta: float) -> dict[str, float]:
     return {name: limit for name, limit in limits.items() if limit is not None}
 
 
+def limit_for_rows(rows: float, delta: float) -> float | None:
+    """Return the tightest limit for a class with this many certification rows, or None if they are too few."""
+    return next((limit for limit in LIMITS if rows >= rows_for_limit(limit, delta)), None)
+
+
+@cache
 def rows_for_limit(limit: float, delta: float) -> int:
     """Return the certification rows of a class from which a limit is proposed."""
     return _SPARE_FACTOR * rows_enough(limit, delta * part_of_delta(1))
@@ -118,8 +124,7 @@ def _with_remedy(
 
 
 def _tightest_limit(sample: PredictionTable, name: str, delta: float) -> float | None:
-    rows = _independent_rows(sample, name)
-    return next((limit for limit in LIMITS if rows >= rows_for_limit(limit, delta)), None)
+    return limit_for_rows(_independent_rows(sample, name), delta)
 
 
 def _independent_rows(sample: PredictionTable, name: str) -> float:

@@ -8,13 +8,14 @@
 With N rows, a sample of m rows and a budget of B rows, k differing rows in the sample pass if P(X <= k) <= delta for
 X ~ Hypergeometric(N, B + 1, m). A lower threshold only adds differing rows. So a false certificate requires the highest
 threshold with more than B of them to pass, which has a probability of at most delta (fixed-sequence testing).
+Rare classes have further tests, in `table_classes`.
 """
 
 from __future__ import annotations
 
 import itertools
 import math
-from collections.abc import Iterator, Mapping
+from collections.abc import Iterator, Mapping, Sequence
 from dataclasses import dataclass
 from typing import Literal
 
@@ -25,6 +26,7 @@ from coe.cascade.candidates import evenly_spaced
 from coe.cascade.decide import decide
 from coe.cascade.evaluate import ModelOutputs
 from coe.cascade.gates import midpoint_thresholds
+from coe.cascade.table_classes import RareClass, max_missed_rows, min_sample_rows, rare_classes
 from coe.types import BoolArray, FloatArray, IntArray, Tier
 from coe.types.jobs import FirstTier
 from coe.types.tables import Outputs
@@ -96,6 +98,7 @@ def cheapest_first_tier(
     guarantee: TableGuarantee,
     usd_per_sample_row: float | None = None,
     reference_costs: FloatArray | None = None,
+    limited_classes: tuple[str, ...] = (),
 ) -> FirstTier | None:
     """Choose the first tier and the size of the certification sample with the lowest expected cost.
 
@@ -106,6 +109,7 @@ def cheapest_first_tier(
         guarantee: The guarantee for the other rows.
         usd_per_sample_row: The reference model's cost for a row of the certification sample, if that is higher.
         reference_costs: The reference model's cost for each pilot row, in any unit, if rows differ in it.
+        limited_classes: All classes, if the rare ones are to get limits.
 
     Returns:
         None if the reference model alone is cheaper.
@@ -113,11 +117,16 @@ def cheapest_first_tier(
     if guarantee.rows < 1:
         return None
 
-    sample_sizes, failing_rates = _sample_size_options(guarantee)
+    def rare_classes_of(members: Sequence[str], answer: IntArray) -> list[RareClass]:
+        return rare_classes(pilot.outputs([*members, reference]), answer, limited_classes) if limited_classes else []
+
+    reference_answer = pilot.outputs([reference]).answers[:, 0]
+    fewest_rows = min_sample_rows(rare_classes_of((), reference_answer), guarantee.rows, guarantee.delta)
+    sample_sizes, failing_rates = _sample_size_options(guarantee, fewest_rows)
+
     sampled_share = sample_sizes / guarantee.rows
     reference_usd = usd_per_row[reference]
     sample_usd = sampled_share * (usd_per_sample_row or reference_usd)
-    reference_answer = pilot.outputs([reference]).answers[:, 0]
 
     best_tier = None
     best_usd = reference_usd
@@ -125,6 +134,13 @@ def cheapest_first_tier(
         answer, score = answers_and_scores(members, rule, pilot.outputs(members))
         thresholds = _candidate_thresholds(score, rule)
         n_passing = _expected_passing_thresholds(score, answer != reference_answer, thresholds, failing_rates)
+        for rare in rare_classes_of(members, answer):
+            class_rates = _failing_rates_of_class(rare, sample_sizes, guarantee.delta)
+            missed = rare.is_missed[rare.is_member]
+            n_passing = np.minimum(
+                n_passing, _expected_passing_thresholds(score[rare.is_member], missed, thresholds, class_rates)
+            )
+
         accepted_share = _accepted_share(score, thresholds, n_passing)
         saved_share = _accepted_share(score, thresholds, n_passing, reference_costs)
 
@@ -159,6 +175,16 @@ def last_passing_threshold(guarantee: TableGuarantee, sample_rows: int, differin
     return passing - 1 if passing else None
 
 
+def thresholds_passing_classes(
+    rare: Sequence[RareClass], score: FloatArray, thresholds: tuple[float, ...], delta: float
+) -> int:
+    """Return how many thresholds, from the highest, meet the limit of every rare class in the certification sample."""
+    passes = np.ones(len(thresholds), dtype=np.bool_)
+    for each in rare:
+        passes &= count_reaching(score[each.is_missed], thresholds) <= max_missed_rows(each.rows, delta)
+    return int(passes.sum())
+
+
 def answers_and_scores(members: tuple[str, ...], rule: str, outputs: Outputs) -> tuple[IntArray, FloatArray]:
     """Return a tier's answer and score for each row. A row that no threshold accepts has the score -1."""
     loosest_threshold = 2 if rule == "vote" else np.finfo(float).tiny
@@ -179,15 +205,22 @@ def count_reaching(score: FloatArray, thresholds: tuple[float, ...]) -> IntArray
     return np.asarray(len(score) - below, dtype=np.int64)
 
 
-def _sample_size_options(guarantee: TableGuarantee) -> tuple[IntArray, FloatArray]:
+def _sample_size_options(guarantee: TableGuarantee, fewest_rows: int) -> tuple[IntArray, FloatArray]:
     """Return sample sizes that can pass, and for each the smallest share of differing rows at which it fails."""
-    geometric_grid = np.geomspace(1, min(guarantee.rows, MAX_SAMPLE_ROWS), _SAMPLE_SIZES_TRIED)
+    most_rows = min(guarantee.rows, MAX_SAMPLE_ROWS)
+    geometric_grid = np.geomspace(min(fewest_rows, most_rows), most_rows, _SAMPLE_SIZES_TRIED)
     sizes = np.unique(geometric_grid.round().astype(np.int64))
     critical_values = np.array([guarantee.critical_value(size) for size in sizes.tolist()])
 
     failing_rates = (critical_values + 1) / sizes
     can_pass = critical_values >= 0
     return sizes[can_pass], failing_rates[can_pass]
+
+
+def _failing_rates_of_class(rare: RareClass, sample_sizes: IntArray, delta: float) -> FloatArray:
+    """Return the smallest share of missed rows at which a class fails, for each size of the sample."""
+    class_rows = [max(1, rare.expected_rows(size)) for size in sample_sizes.tolist()]
+    return np.array([(max_missed_rows(rows, delta) + 1) / rows for rows in class_rows])
 
 
 def _candidate_tiers(

@@ -8,11 +8,13 @@ sets the estimate and the sample size. The guarantee does not depend on it.
 from __future__ import annotations
 
 import math
+from collections.abc import Sequence
 from dataclasses import dataclass
 
 import numpy as np
 
 from coe.cascade.table_certificate import MAX_SAMPLE_ROWS, TableGuarantee, count_reaching
+from coe.cascade.table_classes import RareClass, max_missed_rows
 from coe.types import BoolArray, FloatArray, IntArray
 from coe.types.jobs import TierEvidence
 
@@ -66,6 +68,7 @@ class CertificateForecast:
         score: The tier's scores for some random rows.
         cost: What each of these rows costs if it escalates, in any unit.
         sampled_share: The share of the guarantee's rows that are among them.
+        rare: The rare classes among them, if these get limits.
     """
 
     def __init__(
@@ -76,6 +79,7 @@ class CertificateForecast:
         score: FloatArray,
         cost: FloatArray,
         sampled_share: float = 0.0,
+        rare: Sequence[RareClass] = (),
     ) -> None:
         self._guarantee = guarantee
         rng = np.random.default_rng(0)
@@ -90,11 +94,21 @@ class CertificateForecast:
         differing = rng.gamma(evidence.differing + unseen, size=(DRAWS, len(thresholds)))
         self._differing_shares = self._row_shares[:, :-1].mean(axis=0) * differing / np.maximum(1, sampled)
 
+        self._missed_shares = []
+        for each in rare:
+            missed = np.diff(count_reaching(score[each.is_missed], thresholds), prepend=0)
+            self._missed_shares.append((each, rng.gamma(missed + unseen, size=differing.shape) / each.rows))
+
     def escalation(self, sample_rows: int) -> Escalation:
         """Simulate the escalation of the rows outside a certification sample of this size."""
         rng = np.random.default_rng(1)
         differing = rng.poisson(sample_rows * self._differing_shares).cumsum(axis=1)
         fails = differing > self._guarantee.critical_value(sample_rows)
+
+        for rare, missed_shares in self._missed_shares:
+            class_rows = rare.expected_rows(sample_rows)
+            missed = rng.poisson(class_rows * missed_shares).cumsum(axis=1)
+            fails |= missed > max_missed_rows(class_rows, self._guarantee.delta)
 
         escalates = np.column_stack([fails, np.ones(DRAWS, dtype=np.bool_)])
         return Escalation((self._row_shares * escalates).sum(axis=1), (self._cost_shares * escalates).sum(axis=1))

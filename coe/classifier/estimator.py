@@ -31,7 +31,7 @@ from coe.classifier.export import (
     save_project,
 )
 from coe.classifier.fit_params import FitParams
-from coe.classifier.inference import predict_classes, predict_one, predict_probabilities, stack
+from coe.classifier.inference import check_batch_effects, predict_classes, predict_one, predict_probabilities, stack
 from coe.classifier.mlflow_export import mlflow_options
 from coe.classifier.splitting import (
     FROZEN_SHARES,
@@ -39,13 +39,13 @@ from coe.classifier.splitting import (
     SHARES,
     DataSplit,
     check_unsorted,
+    read_groups,
     read_times,
     split_rows,
 )
 from coe.classifier.timing import Timer
 from coe.classifier.validation import (
     Groups,
-    as_groups,
     as_rows,
     check_finite,
     estimators_by_name,
@@ -195,6 +195,7 @@ class CascadeClassifier(ClassifierMixin, BaseEstimator):  # type: ignore[misc]  
                 should not contain its training rows.
             groups: The group of each row, such as a patient id, of shape (n_samples,). Pass it if rows are not
                 independent. Each group is assigned to a single split, and the certificate then applies to new groups.
+                It is required if a column such as `patient_id` repeats; False declares the rows independent.
             **fit_params: `sample_weight` for training all estimators, and ``NAME__PARAMETER`` for the `fit` of one,
                 such as ``trees__eval_set``, which must contain no rows of `X`. The certificate uses no weights.
 
@@ -230,7 +231,7 @@ class CascadeClassifier(ClassifierMixin, BaseEstimator):  # type: ignore[misc]  
         self.classes_, labels = np.unique(y, return_inverse=True)
         if len(self.classes_) < 2:
             raise ValueError(f"y must contain at least two classes, got one class in n_samples={len(y)}")
-        groups = as_groups(groups, len(y))
+        groups = read_groups(x, labels, groups)
         params = FitParams(fit_params, estimators, len(y))
 
         if self.prefit:
@@ -431,9 +432,9 @@ class CascadeClassifier(ClassifierMixin, BaseEstimator):  # type: ignore[misc]  
         teacher = unfrozen(estimators[name])
 
         self.classes_ = np.sort(teacher.classes_)
-        y = np.asarray(teacher.predict(x))
+        y = np.asarray(teacher.predict(copy.copy(x)))
         labels = np.searchsorted(self.classes_, y)
-        groups = as_groups(groups, len(y))
+        groups = read_groups(x, labels, groups)
 
         split = self._split(x, labels, groups, SHARES, read_times(x, self.time or None))
         y_train = y[split.training_rows]
@@ -463,8 +464,8 @@ class CascadeClassifier(ClassifierMixin, BaseEstimator):  # type: ignore[misc]  
         trained = [name for name, estimator in estimators.items() if not _is_frozen(estimator)]
         fitted = {name: unfrozen(estimator) for name, estimator in estimators.items()}
 
-        x_train = _safe_indexing(x, rows)
         for name in trained:
+            x_train = _safe_indexing(x, rows)  # a copy each, since an estimator may preprocess in place
             fitted[name] = fitted[name].fit(x_train, y[rows], **params.for_estimator(name, fitted[name], rows))
         self.training_ = _describe_training(trained, len(rows), len(y), params.has_weights)
 
@@ -515,8 +516,7 @@ class CascadeClassifier(ClassifierMixin, BaseEstimator):  # type: ignore[misc]  
         if split.blocks is not None:
             table = replace(table, blocks=split.blocks[held_out.rows])
         front = self._search(table, x_held_out)
-        if self.sample is None:
-            check_duplicates(front, replace(table, duplicates=split.duplicates), "sample", SAMPLE_REMEDY)
+        self._check_assumptions(front, table, x_held_out, split)
 
         certified = certify_all(front, table)
         cheapest = certified[0]
@@ -546,6 +546,18 @@ class CascadeClassifier(ClassifierMixin, BaseEstimator):  # type: ignore[misc]  
                 reason = self.cascade_.explain()
             warnings.warn(f"{reason} {self.training_}", stacklevel=3)
         return self
+
+    def _check_assumptions(self, front: Front, table: PredictionTable, x: Any, split: DataSplit) -> None:
+        """Raise `ValueError` if a certificate would depend on the size of a call, or on whether duplicates count."""
+        try:
+            for name, estimator in self.named_estimators_.items():
+                check_batch_effects(estimator, name, self.classes_, x)
+
+            if self.sample is None:
+                table = replace(table, duplicates=split.duplicates)
+                check_duplicates(front, table, "sample", SAMPLE_REMEDY, len(split.distinct.rows))
+        except InvalidInput as error:
+            raise ValueError(str(error)) from None
 
     def _fit_scales(self, table: PredictionTable, reference: str) -> None:
         self._scales = scales_to_reference(self.cascade_, table, reference, len(self.classes_))

@@ -2,6 +2,7 @@
 
 from __future__ import annotations
 
+import copy
 from collections.abc import Iterator, Mapping, Sequence
 from dataclasses import dataclass
 from typing import Any
@@ -14,6 +15,8 @@ from coe.cascade.class_probabilities import calibrated_probabilities
 from coe.cascade.decide import decide
 from coe.cascade.probabilities import preprocess_outputs
 from coe.data.labels import spread
+from coe.members.base import Batch, BatchReply
+from coe.members.checks.batch_effects import refuse_batch_effects
 from coe.members.predict import answered
 from coe.members.runners.one_answer import places_in
 from coe.members.runners.sklearn_runner import scores_and_answers
@@ -114,10 +117,20 @@ def _run_tiers(cascade: Cascade, estimators: Mapping[str, Any], classes: NDArray
 def predict_one(estimator: Any, name: str, classes: NDArray[Any], x: Any) -> Prediction:
     """Return one estimator's prediction in terms of `classes`, of which it may have seen only some."""
     columns = np.searchsorted(classes, estimator.classes_)
-    scores, answers = scores_and_answers(estimator, x, name)
+    scores, answers = scores_and_answers(estimator, copy.copy(x), name)  # it may preprocess in place
 
     probs = spread(scores, columns, len(classes))
     return probs, answered(probs, columns[answers])
+
+
+def check_batch_effects(estimator: Any, name: str, classes: NDArray[Any], x: Any) -> None:
+    """Raise `InvalidInput` if an estimator's answer for a row depends on the other rows of the call."""
+
+    def predict(rows: Batch) -> BatchReply:
+        probs, answers = predict_one(estimator, name, classes, _safe_indexing(x, rows))
+        return BatchReply(probs=probs, answers=answers)
+
+    refuse_batch_effects(name, predict, np.arange(len(x)))
 
 
 def stack(predictions: Sequence[Prediction]) -> Prediction:

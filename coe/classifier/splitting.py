@@ -10,8 +10,9 @@ import numpy as np
 from numpy.typing import NDArray
 
 from coe.cascade.counts import PairedCounts, required_labels
-from coe.classifier.validation import Groups
+from coe.classifier.validation import Groups, as_groups
 from coe.data.dataset import content_hashes, count_duplicates, drawn_splits
+from coe.data.groups import names_entity, repeated_id
 from coe.data.time_order import (
     first_times_of_groups,
     row_times,
@@ -161,6 +162,20 @@ def split_rows(
 def _count_frequent(hashes: NDArray[np.str_]) -> int:
     _, copies = np.unique(hashes, return_counts=True)
     return int(copies[copies >= FREQUENT_COPIES].sum())
+
+
+def read_groups(x: Any, labels: IntArray, groups: Any) -> Groups:
+    """Return the groups that `fit` was given. Without any, raise `ValueError` if a column such as `user_id` repeats."""
+    if groups is not None:
+        return None if groups is False else as_groups(groups, len(labels))
+
+    for name, cells in _columns(x).items():
+        if names_entity(name) and (repeated := repeated_id(name, cells, np.arange(len(labels)), labels)):
+            raise ValueError(
+                f"{name!r} has {repeated.values:,} values in {repeated.rows:,} rows, but a certificate assumes "
+                f"independent rows. Pass groups=X[{name!r}] to `fit`; if they are independent, pass groups=False."
+            )
+    return None
 
 
 def read_times(x: Any, column: str | None) -> FloatArray | None:

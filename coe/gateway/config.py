@@ -12,6 +12,8 @@ A key is the name of an environment variable, or the path of a file of secrets; 
 
 from __future__ import annotations
 
+import hashlib
+import json
 import os
 import re
 from collections.abc import Mapping
@@ -119,7 +121,7 @@ class Rental(FrozenModel):
 class GatewayConfig(ExtendedModel):
     """The whole configuration. It contains no key, so it may appear in files and logs."""
 
-    added: ClassVar = ("rental",)
+    added: ClassVar = ("rental", "project", "is_project_named")
 
     models: dict[Name, LanguageModel] = Field(default_factory=dict)
     routes: dict[str, Annotated[dict[str, Any], AfterValidator(migrate_route)]] = Field(default_factory=dict)
@@ -131,11 +133,24 @@ class GatewayConfig(ExtendedModel):
     share what they learn."""
     redis: RedisAddress | None = None
     """The address of a Redis through which gateways on several machines do so."""
+    project: str = ""
+    """The name that keeps this project apart from others in that Redis."""
+    is_project_named: bool = False
+    """False if that is only the name of a folder, which may differ between machines."""
     ledger: LedgerLimits = LedgerLimits()
     access: Access = Access()
     """The gateway's own tokens and rate limits. A key of the expensive model's provider is as good as a token."""
     is_local: bool = False
     """True where only this machine can reach the gateway: its programs need no key."""
+
+    @property
+    def project_names(self) -> tuple[str, ...]:
+        """The names by which gateways find each other in a Redis. Without a chosen one, equal routes count too."""
+        if not self.project:
+            return ()
+
+        routes = hashlib.sha256(json.dumps(self.routes, sort_keys=True).encode()).hexdigest()
+        return (self.project,) if self.is_project_named else (self.project, routes)
 
     def read_routes(self) -> dict[str, Route]:
         """The routes by their names. `InvalidInput` names every mistake."""

@@ -315,7 +315,7 @@ def _salt(folder: Path, store: Store) -> bytes:
     """The salt for hashing clients' keys, so that a client has the same name after a restart, and at all gateways."""
     own = migrations.unshared_salt(folder) or secrets.token_bytes(16)
     try:
-        store.replace(SALT, None, own.hex())
+        store.replace(SALT, None, store.copy(SALT) or own.hex())
         found = store.read(SALT)
     except Unavailable:
         found = store.copy(SALT)
@@ -327,7 +327,7 @@ def _sharing(config: GatewayConfig) -> Sharing | None:
     if config.folder is None:
         return None
     folder = Path(config.folder)
-    return Sharing(store_of(folder, config.redis), folder)
+    return Sharing(store_of(folder, config.redis, config.project_names), folder)
 
 
 def state_name(route: str) -> str:

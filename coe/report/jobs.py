@@ -135,6 +135,9 @@ class JobBill:
             yield f"{job.reused_rows:,} rows reuse answers of {job.reference} that earlier jobs paid for."
         if job.certificate is not None:
             yield _certificate_sentence(job, job.certificate)
+            if job.certificate.class_limits:
+                limits = ", ".join(f"{limit:.0%} of '{name}'" for name, limit in job.certificate.class_limits)
+                yield f"Of the rows that {job.reference} gives a rare class, the output misses at most {limits}."
             if job.certificate.recall_losses:
                 losses = describe_losses("Warning: in the sample, the cascade", job.certificate.recall_losses)
                 yield f"{losses} To limit that, lower --differs, or set `each_class` and use --certified."

@@ -64,7 +64,7 @@ class KeptTier(FrozenModel):
 class TableCertificate(ExtendedModel):
     """The result of the test that at most `max_differing` of a table's rows differ from the reference model's answers."""
 
-    added: ClassVar[tuple[str, ...]] = ("recall_losses",)
+    added: ClassVar[tuple[str, ...]] = ("recall_losses", "class_limits")
     max_differing: OpenFraction
     confidence: OpenFraction
     accepted: Count
@@ -75,6 +75,8 @@ class TableCertificate(ExtendedModel):
     """The sampled rows that reach the threshold, and that the reference model answers differently."""
     recall_losses: tuple[RecallLoss, ...] = ()
     """The rare classes of which the cascade misses much in the sample."""
+    class_limits: tuple[tuple[str, OpenFraction], ...] = ()
+    """Rare classes, each with the largest share of the reference model's answers with it that the cascade misses."""
 
 
 class Job(FrozenModel):

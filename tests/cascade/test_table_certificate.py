@@ -16,6 +16,7 @@ from coe.cascade.table_certificate import (
     gated_tier,
     last_passing_threshold,
 )
+from coe.cascade.table_classes import max_missed_rows
 from coe.members.predict import predictions
 
 
@@ -82,3 +83,11 @@ def test_no_first_tier_is_chosen_if_it_would_cost_more() -> None:
         cheapest_first_tier(table, "large", {"one": 0.2, "other": 0.2, "large": 1.0}, TableGuarantee(0, 0, 0.05))
         is None
     )
+
+
+@pytest.mark.parametrize(("class_rows", "sampled", "limit"), [(60, 20, 0.3), (500, 45, 0.15), (10**5, 400, 0.05)])
+def test_a_class_just_above_its_limit_passes_in_at_most_delta_of_the_samples(class_rows, sampled, limit):
+    allowed = max_missed_rows(sampled, 0.05)
+
+    assert allowed >= 2
+    assert hypergeom.cdf(allowed, class_rows, int(limit * class_rows) + 1, sampled) <= 0.05

@@ -93,3 +93,21 @@ def test_other_addresses_are_refused_without_being_repeated(address: str) -> Non
     with pytest.raises(InvalidInput, match=r"redis: must be host:port.*REDIS_PASSWORD") as caught:
         files.validated("config", {"redis": address}, GatewayConfig)
     assert "hunter2" not in str(caught.value)
+
+
+@pytest.mark.system
+def test_projects_keep_their_routes_apart_and_the_first_keeps_the_stored_keys(tmp_path: Path) -> None:
+    def store(project, route, *, is_named=False):
+        config = GatewayConfig(project=project, is_project_named=is_named, routes={route: {}})
+        return store_of(tmp_path / project, address, config.project_names)
+
+    with redis(tmp_path) as address, Redis.from_url(f"redis://{address}") as server:
+        server.set("coe:routes/a.json", "stored")
+        assert store("shop", "a").read("routes/a.json") == "stored"
+        assert store("shop", "edited").read("routes/a.json") == "stored"
+        assert store("another-folder", "edited").read("routes/a.json") == "stored"
+
+        assert store("blog", "other").replace("routes/a.json", None, "of the blog")
+        assert store("staging", "a", is_named=True).read("routes/a.json") is None
+        assert store("blog", "other").read("routes/a.json") == "of the blog"
+        assert server.get("coe:routes/a.json") == b"stored"

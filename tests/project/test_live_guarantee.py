@@ -13,6 +13,7 @@ import orjson
 import pytest
 
 import coe
+from coe.errors import CannotCertify
 from benchmarks.classifiers.virtual_service import VirtualService, write_project
 from coe.data import images
 from coe.data.dataset import read_data
@@ -132,6 +133,10 @@ def test_commands_of_the_alert_lead_to_a_certificate_that_holds(tmp_path: Path) 
     assert "Live audits refute the certificate" in check.text
     assert "Certified" not in check.text
     assert not (tmp_path / "cluster").exists()
+    with pytest.raises(CannotCertify, match="Live audits refute"):
+        coe.score(tmp_path / "rows.csv", tmp_path / "scored.csv", project=tmp_path, certified=True)
+    with pytest.raises(CannotCertify, match="Live audits refute"):
+        coe.open(tmp_path).bind(local=True)
     assert {p["name"]: p["kept"] for p in run(tmp_path, "report", "--json").json()["promises"]}["differs"] is False
 
     command = shlex.split(alert.text.partition("Next: ")[2].partition(", then")[0])

@@ -6,9 +6,10 @@ import pytest
 import yaml
 
 import coe
-from coe.errors import InvalidInput
+from coe.errors import InvalidInput, Unavailable
 from coe.project.classifiers.serve.serve_config import write_cluster_files
 from coe.project.classifiers.stages.error_budget import recorded_attempts
+from coe.project.history import History, Release, write_history
 from coe.storage import files
 from coe.types import BearerTokens
 
@@ -46,6 +47,9 @@ def centered_in_place(x):
 
 def rounded(x):
     return np.array([[round(0.99 * p, 2) for p in row.values()] for row in small(x)])
+
+def two_labels(x):
+    return 1.0 * np.stack([column(x, "b") > 0, column(x, "a") > 0], axis=1)
 
 def reversed_classes(x):
     return np.array([[row["spam"], row["ham"]] for row in large(x)])
@@ -161,6 +165,36 @@ def test_a_model_that_names_its_classes_shows_the_order_of_an_unlabeled_referenc
     opened = project(table()[["a", "b"]], large="reversed_classes", data={"classes": ["ham", "spam"]}, promise=promise)
 
     assert "model 'large': identifies its classes by position" in refusal(opened)
+
+
+def test_labels_show_the_order_of_multi_label_outputs(project):
+    rows = table()
+    rows["label"] = np.char.add(np.where(rows.a > 0, "first;", ""), np.where(rows.b > 0, "second", ""))
+    models = {"small": "two_labels", "large": "two_labels", "multi_label": True}
+
+    proposed = proposed_data(refusal(project(rows, **models)))
+
+    assert proposed["classes"] == ["second", "first"]
+    assert is_certified(project(rows, data=proposed, **models))
+
+
+def test_a_pin_stops_every_use_of_the_undone_cascade(project, tmp_path):
+    opened = project(table())
+    opened.plan()
+    release = Release(number=1, deployed_s=1.0, summary="large", content="", files={})
+    write_history(opened.cache, History(is_local=True, releases=(release,), pinned_s=2.0, pinned_release_s=1.0))
+
+    with pytest.raises(Unavailable, match="pinned to release 1"):
+        opened.bind(local=True)
+    with pytest.raises(Unavailable, match="pinned to release 1"):
+        coe.score(tmp_path / "rows.csv", tmp_path / "scored.csv", project=tmp_path, certified=True)
+
+
+def test_a_table_is_not_scored_by_a_reference_that_depends_on_its_batch(project, tmp_path):
+    project(table(), large="centered_on_batch")
+
+    with pytest.raises(InvalidInput, match="must answer a row alike"):
+        coe.score(tmp_path / "rows.csv", tmp_path / "scored.csv", project=tmp_path, differs="2% from large")
 
 
 def test_labels_that_differ_only_in_case_are_refused(project):

@@ -196,9 +196,9 @@ class Sharing:
         return random.random()
 
     def stored_text(self, name: str) -> str | None:
-        """Return a state's text from the store, or from its local backup if the store is unavailable, or None."""
+        """Return a state's text from the store, or else from its local backup, or None."""
         try:
-            return self.store.read(name)
+            return self.store.read(name) or self.store.copy(name)
         except Unavailable as error:
             self._record_failure(error)
             return self.store.copy(name)

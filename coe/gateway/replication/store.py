@@ -9,7 +9,9 @@ from __future__ import annotations
 import fcntl
 import hashlib
 import os
+from collections.abc import Sequence
 from contextlib import suppress
+from functools import cached_property
 from pathlib import Path
 from typing import Protocol
 
@@ -21,6 +23,8 @@ LOCK = "states.lock"
 TIMEOUT_S = 2.0
 """The longest wait for an answer of a Redis. Requests never wait for it."""
 PREFIX = "coe:"
+FIRST_PROJECT = "projects/"
+"""The name of the project whose keys have no prefix of their own. Other keys below it map a name to a prefix."""
 _REPLACE = (
     b"local now = redis.call('GET', KEYS[1]) "
     b"if redis.sha1hex(now or '') ~= ARGV[1] then return 0 end "
@@ -80,13 +84,17 @@ class FolderStore:
 class RedisStore:
     """A Redis, with a copy of every text in a folder: for `coe report`, and for a start while the Redis is unavailable."""
 
-    def __init__(self, address: str, copies: FolderStore) -> None:
-        """address: a `RedisAddress`. The password, if it needs one, is in the variable REDIS_PASSWORD."""
+    def __init__(self, address: str, copies: FolderStore, project_names: Sequence[str] = ()) -> None:
+        """address: a `RedisAddress`. The password, if it needs one, is in the variable REDIS_PASSWORD.
+
+        Gateways that have one of their `project_names` in common share their texts.
+        """
         import redis
         from redis.backoff import NoBackoff
         from redis.retry import Retry
 
         self.address, self._copies = address, copies
+        self._project_names = project_names
         self._password = os.environ.get("REDIS_PASSWORD") or None
         self._errors = (redis.RedisError, OSError, ValueError)
         self._client = redis.Redis.from_url(
@@ -101,15 +109,13 @@ class RedisStore:
 
     def read(self, name: str) -> str | None:
         """The text; None where there is none."""
-        stored = self._execute("GET", PREFIX + name)
-        text = stored.decode() if isinstance(stored, bytes) else None
+        text = self._get(self._prefix + name)
         self._copy(name, text)
         return text
 
     def replace(self, name: str, before: str | None, text: str) -> bool:
         """Store a new text, if there is still the one of `before`."""
-        expected = hashlib.sha1((before or "").encode(), usedforsecurity=False).hexdigest()
-        is_done = self._execute("EVAL", _REPLACE, 1, PREFIX + name, expected, text) == 1
+        is_done = self._swap(self._prefix + name, before, text)
         if is_done:
             self._copy(name, text)
         return is_done
@@ -120,6 +126,37 @@ class RedisStore:
             return self._copies.read(name)
         except Unavailable:
             return None
+
+    @cached_property
+    def _prefix(self) -> str:
+        """The start of this project's keys. The first project keeps the plain keys, with all that they hold."""
+        if not self._project_names:
+            return PREFIX
+
+        name = self._project_names[0]
+        keys = [PREFIX + FIRST_PROJECT + each for each in self._project_names]
+        prefix = next(filter(None, map(self._get, keys)), None)
+        if prefix is None:
+            is_first = self._set_once(PREFIX + FIRST_PROJECT, self._project_names[-1]) == self._project_names[-1]
+            prefix = PREFIX if is_first else f"{PREFIX}{name}:"
+
+        # The last name is the one that gateways which start together have in common.
+        for key in reversed(keys):
+            prefix = self._set_once(key, prefix)
+        return prefix
+
+    def _get(self, key: str) -> str | None:
+        stored = self._execute("GET", key)
+        return stored.decode() if isinstance(stored, bytes) else None
+
+    def _swap(self, key: str, before: str | None, text: str) -> bool:
+        expected = hashlib.sha1((before or "").encode(), usedforsecurity=False).hexdigest()
+        return self._execute("EVAL", _REPLACE, 1, key, expected, text) == 1
+
+    def _set_once(self, key: str, text: str) -> str:
+        """Give a key a text unless it has one, and return what it has then."""
+        self._swap(key, None, text)
+        return self._get(key) or text
 
     def _copy(self, name: str, text: str | None) -> None:
         with suppress(Unavailable):  # it is a copy
@@ -135,7 +172,7 @@ class RedisStore:
             raise Unavailable(f"Redis at {self.address} is not responding: {reason}") from None
 
 
-def store_of(folder: Path, redis: str | None) -> Store:
+def store_of(folder: Path, redis: str | None, project_names: Sequence[str] = ()) -> Store:
     """The store of a gateway. redis: a `RedisAddress`; None for the folder itself."""
     files_here = FolderStore(folder)
-    return files_here if redis is None else RedisStore(redis, files_here)
+    return files_here if redis is None else RedisStore(redis, files_here, project_names)

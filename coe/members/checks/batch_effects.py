@@ -8,9 +8,9 @@ from pathlib import Path
 import numpy as np
 
 from coe.errors import InvalidInput, Problem, model_location
-from coe.members.base import Batch, Checked, make_runner
+from coe.members.base import Batch, make_runner
 from coe.members.checks.output_changes import count_labels, output_changes
-from coe.members.checks.self_check import LOW_PRECISION_TOLERANCE, predict_each, tolerance
+from coe.members.checks.self_check import FLOAT32_TOLERANCE, LOW_PRECISION_TOLERANCE, Predict, predict_each, tolerance
 from coe.members.predict import answered
 from coe.types import BoolArray, FloatArray, Member, Pool
 
@@ -21,21 +21,33 @@ MAX_CHANGED_SHARE = 0.01
 """The share of answers that may change beyond rounding. Dynamic quantization moves a few borderline rows."""
 
 
-def check_batch_effects(member: Member, pool: Pool, folder: Path, x: Batch) -> None:
-    """Run some rows together and alone. The service's batches have any size, so a certificate must hold for all.
+def may_depend_on_batch(member: Member) -> bool:
+    """Return whether to test a model. One from the Hub is compared with its pipeline, which runs each row alone."""
+    return member.traits.is_local and not member.traits.loads_hub_model and not member.logged
 
-    Raises:
-        InvalidInput: Answers or typical probabilities change, or the model fails on single rows.
-    """
+
+def check_batch_effects(member: Member, pool: Pool, folder: Path, x: Batch) -> None:
+    """Load a model, and apply `refuse_batch_effects` to it."""
     max_change = tolerance(member, on_gpu=False)
 
     with closing(make_runner(member, pool, folder)) as runner:
         runner.load()
-        changes, _ = _alone_against_together(member, runner, x[:FIRST_ROWS])
-        if changes.max() <= max_change or _is_random(runner, x[:FIRST_ROWS]):
-            return
-        changes, is_answer_new = _alone_against_together(member, runner, x[:ROWS])
+        refuse_batch_effects(model_location(member.name), runner.ask, x, max_change, count_labels(member))
 
+
+def refuse_batch_effects(
+    where: str, predict: Predict, x: Batch, max_change: float = FLOAT32_TOLERANCE, n_labels: int = 0
+) -> None:
+    """Run some rows together and alone. Batches in use have any size, so a certificate must hold for all.
+
+    Raises:
+        InvalidInput: Answers or typical probabilities change, or the model fails on single rows.
+    """
+    changes, _ = _alone_against_together(where, predict, x[:FIRST_ROWS], n_labels)
+    if changes.max() <= max_change or _is_random(predict, x[:FIRST_ROWS]):
+        return
+
+    changes, is_answer_new = _alone_against_together(where, predict, x[:ROWS], n_labels)
     is_changed = is_answer_new & (changes > max_change)
     if is_changed.mean() <= MAX_CHANGED_SHARE and changes.mean() <= LOW_PRECISION_TOLERANCE:
         return
@@ -46,21 +58,21 @@ def check_batch_effects(member: Member, pool: Pool, folder: Path, x: Batch) -> N
     )
     remedy = "look for statistics over the batch, a missing `batch_first=True`, or dynamic quantization"
     rule = "must answer a row alike in every batch"
-    raise InvalidInput(Problem(model_location(member.name), rule, found, remedy))
+    raise InvalidInput(Problem(where, rule, found, remedy))
 
 
-def _alone_against_together(member: Member, runner: Checked, rows: Batch) -> tuple[FloatArray, BoolArray]:
+def _alone_against_together(where: str, predict: Predict, rows: Batch, n_labels: int) -> tuple[FloatArray, BoolArray]:
     """Return the largest change of a probability in each row, and whether its answer changes."""
     try:
-        together = runner.ask(rows)
-        probs, answers = map(np.array, zip(*predict_each(runner.ask, rows), strict=True))
+        together = predict(rows)
+        probs, answers = map(np.array, zip(*predict_each(predict, rows), strict=True))
     except Exception as error:  # the user's code may raise anything
         rule = "must accept a batch of any size, as the service will send it single rows"
-        raise InvalidInput(Problem(model_location(member.name), rule, f"{type(error).__name__}: {error}")) from error
+        raise InvalidInput(Problem(where, rule, f"{type(error).__name__}: {error}")) from error
 
-    changes = output_changes(probs, np.nan_to_num(together.probs), count_labels(member))
+    changes = output_changes(probs, np.nan_to_num(together.probs), n_labels)
     return changes, answers != answered(together.probs, together.answers)
 
 
-def _is_random(runner: Checked, rows: Batch) -> bool:
-    return not np.allclose(runner.predict(rows), runner.predict(rows), atol=1e-4, equal_nan=True)
+def _is_random(predict: Predict, rows: Batch) -> bool:
+    return not np.allclose(predict(rows).probs, predict(rows).probs, atol=1e-4, equal_nan=True)

@@ -13,12 +13,14 @@ import yaml
 
 from coe.data.labels import in_yaml, listed
 from coe.errors import InvalidInput, Problem
-from coe.types import ABSTAINED, IntArray, Member
+from coe.types import ABSTAINED, BoolArray, IntArray, Member
 
 MAX_CLASSES = 2000
 """Classes of which another order is looked for; a model of more has a list of their names."""
 FEWEST_ROWS = 8
 """Rows by which another order has to be right more often: fewer may be chance."""
+_MIN_JACCARD = 0.3
+"""The mean overlap of outputs with other labels from which they count as these labels."""
 
 
 def refuse_other_order(
@@ -80,6 +82,23 @@ def in_likely_order(answers: IntArray, labels: IntArray, classes: int) -> IntArr
     """Return the answers in the class order that `refuse_other_order` would propose, or unchanged if there is none."""
     meant = _meant(answers, labels, classes) if classes <= MAX_CLASSES else None
     return answers if meant is None else _read(answers, meant)
+
+
+def likely_label_order(given: BoolArray, truth: BoolArray) -> IntArray | None:
+    """Return the label that each output of a multi-label model means, or None if each means its own.
+
+    Both arrays have shape (rows, labels). Another order must match the labels at least twice as well.
+    """
+    from scipy.optimize import linear_sum_assignment
+
+    shared = given.T.astype(np.float64) @ truth
+    jaccard = shared / np.maximum(1, given.sum(axis=0)[:, np.newaxis] + truth.sum(axis=0) - shared)
+    outputs, meant = linear_sum_assignment(jaccard + 1e-9 * np.eye(len(jaccard)), maximize=True)
+
+    moved = outputs[outputs != meant]
+    has_more_rows = shared[moved, meant[moved]].sum() >= shared[moved, moved].sum() + FEWEST_ROWS
+    fits_twice = jaccard[moved, meant[moved]].sum() >= max(2 * jaccard[moved, moved].sum(), _MIN_JACCARD * len(moved))
+    return np.asarray(meant) if has_more_rows and fits_twice else None
 
 
 def line_with(member: Member, key: str, value: str) -> str:

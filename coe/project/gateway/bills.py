@@ -13,7 +13,7 @@ from coe.gateway.accounting.charges import daily_charges, gateway_charges, hourl
 from coe.gateway.replication.store import store_of
 from coe.gateway.routes.money import is_of
 from coe.gateway.routes.report import RoutesReport, routes_report, sections
-from coe.project.gateway.config import STATE
+from coe.project.gateway.config import STATE, gateway_config
 from coe.project.ledgers import gateway_ledger, providers_of
 from coe.project.served_entries import hosted_prices
 from coe.report import formatting
@@ -125,4 +125,7 @@ def forget(project: ProjectFolder, client: str) -> None:
             else "run this command in the project folder on the gateway's node"
         )
         raise InvalidInput(Problem(f"{folder}", "has no data for that client", client, remedy))
-    retention.forget(folder, client, now_s(), store_of(folder, project.file.service.redis))
+
+    redis = project.file.service.redis
+    names = () if redis is None else gateway_config(project).project_names
+    retention.forget(folder, client, now_s(), store_of(folder, redis, names))

@@ -54,6 +54,8 @@ def gateway_config(project: ProjectFolder) -> GatewayConfig:
             "access": access.model_dump(mode="json"),
             "ledger": project.file.service.ledger.model_dump(mode="json"),
             "redis": project.file.service.redis,
+            "project": "" if project.file.service.redis is None else project.name,
+            "is_project_named": project.file.service.redis is not None and project.file.name is not None,
             "is_local": host in ("127.0.0.1", "localhost", "::1"),
         }
     )

@@ -4,15 +4,22 @@ from __future__ import annotations
 
 import math
 import time
-from collections.abc import Callable, Iterator, Mapping, Sequence
+from collections.abc import Callable, Collection, Iterator, Mapping, Sequence
 from typing import Any
 
 import numpy as np
 
 from coe.cascade.class_probabilities import scales_to_reference
 from coe.cascade.evaluate import route
-from coe.cascade.rare_classes import recall_losses
-from coe.cascade.table_certificate import answers_and_scores, count_reaching, gated_tier, last_passing_threshold
+from coe.cascade.rare_classes import limit_for_rows, recall_losses
+from coe.cascade.table_certificate import (
+    answers_and_scores,
+    count_reaching,
+    gated_tier,
+    last_passing_threshold,
+    thresholds_passing_classes,
+)
+from coe.cascade.table_classes import labeled_by_last_model
 from coe.project.classifiers.scoring.column_order import save_order
 from coe.project.classifiers.scoring.consent import Consent
 from coe.project.classifiers.scoring.planning import JobPlanner
@@ -27,7 +34,6 @@ from coe.types import BoolArray, Cascade, IntArray, Tier
 from coe.types.cascades import ProbabilityScale
 from coe.types.jobs import BATCH_API, FirstTier, Job, Pass, TableCertificate
 from coe.types.recall_losses import RecallLoss
-from coe.types.tables import PredictionTable
 
 BATCH_BYTES = 2**27
 """The size in memory of the items of one batch at a provider."""
@@ -218,7 +224,8 @@ class JobExecutor:
 
         accepted, differing = self._count_by_threshold(tier, reference, sample)
         guarantee = self._population.guarantee()
-        index = last_passing_threshold(guarantee, len(sample), differing)
+        n_allowed, class_limits = self._test_rare_classes(tier, sample, guarantee.delta)
+        index = last_passing_threshold(guarantee, len(sample), differing[:n_allowed])
 
         tiers = [Tier(members=(reference,))]
         certificate = None
@@ -230,14 +237,24 @@ class JobExecutor:
                 accepted=int(accepted[index]),
                 sampled=len(sample),
                 differing=int(differing[index]),
-                recall_losses=self._recall_losses(Cascade(tiers=tuple(tiers)), sample),
+                class_limits=tuple(class_limits.items()),
+                recall_losses=self._recall_losses(Cascade(tiers=tuple(tiers)), sample, class_limits),
             )
 
         cascade = Cascade(tiers=tuple(tiers))
         self._state.update(cascade=cascade, certificate=certificate, baseline_usd=self._baseline_usd(self._state.job))
         self._supply.keep(tier, guarantee, sample, index)
 
-    def _recall_losses(self, cascade: Cascade, sample: IntArray) -> tuple[RecallLoss, ...]:
+    def _test_rare_classes(self, tier: FirstTier, sample: IntArray, delta: float) -> tuple[int, dict[str, float]]:
+        """Return how many thresholds meet the limits of the rare classes, and these limits."""
+        outputs = OutputView(self._state.stores, sample, self._backends.pool.classes)
+        rare = self._planner.rare_classes(tier, outputs)
+        _, scores = answers_and_scores(tier.members, tier.rule, outputs.outputs(tier.members))
+
+        limits = {each.name: limit for each in rare if (limit := limit_for_rows(each.rows, delta))}
+        return thresholds_passing_classes(rare, scores, tier.thresholds, delta), limits
+
+    def _recall_losses(self, cascade: Cascade, sample: IntArray, limited: Collection[str]) -> tuple[RecallLoss, ...]:
         """Compare a cascade with its last model on the sampled rows that this model has answered."""
         if not len(sample):
             return ()
@@ -245,14 +262,11 @@ class JobExecutor:
         classes = self._backends.pool.classes
         votes = OutputView(self._state.stores, sample, classes).outputs(cascade.members)
         votes = votes.rows(votes.answers[:, -1] >= 0)
-        labels = votes.answers[:, -1].astype(np.int64)
-        if not len(labels):
+        if not len(votes.answers):
             return ()
 
-        items = np.arange(len(labels)).astype(np.str_)
-        splits = np.full(len(labels), "certification")
-        table = PredictionTable(cascade.members, classes, items, labels, splits, votes.answers, votes.probs)
-        return recall_losses(route(cascade, table).answer, table, cascade.members[-1])
+        table = labeled_by_last_model(votes, cascade.members, classes)
+        return recall_losses(route(cascade, table).answer, table, cascade.members[-1], limited=limited)
 
     def _count_by_threshold(self, tier: FirstTier, reference: str, sample: IntArray) -> tuple[IntArray, IntArray]:
         """Count, for each threshold, the rows that the tier would answer and the differing ones in `sample`."""

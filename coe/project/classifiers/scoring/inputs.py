@@ -18,6 +18,7 @@ from coe.members.code import fingerprint
 from coe.members.deployment_entry import is_deployment
 from coe.project.classifiers.scoring.records import JOBS
 from coe.project.classifiers.scoring.table_sample import TableSample
+from coe.project.classifiers.stages.assumptions import check_inputs
 from coe.project.classifiers.stages.inputs import Inputs
 from coe.project.classifiers.stages.node_profiles import NodeProfiles
 from coe.project.classifiers.stages.pricing import Hardware, hosted_prices
@@ -78,6 +79,7 @@ class ScoringProject(ProjectFolder):
         sample: Its columns and random rows.
         uses_certified: Whether the job uses the cascade of the project's plan, instead of certifying one for the table.
         on_cluster: Whether the job runs on a Ray cluster.
+        limits_rare_classes: Whether that certificate covers rare classes, as it does unless `each_class` is null.
         differs: The guarantee for the table, with the reference model's name. Not set with `uses_certified`.
         confidence: The confidence of that guarantee. Not set with `uses_certified`.
 
@@ -93,6 +95,7 @@ class ScoringProject(ProjectFolder):
         self._configured_data = self.data_files
 
         self.uses_certified = options.certified or (options.differs is None and not file.is_label_free)
+        self.limits_rare_classes = file.promise is None or file.promise.each_class is not None
         self._validate()
 
         has_other_machines = bool(file.machines) and not is_here(file.machines)
@@ -136,12 +139,14 @@ class ScoringProject(ProjectFolder):
         """Work out how the table's rows become the models' inputs, given random rows with the `input_columns`.
 
         Raises:
-            InvalidInput: A part of the table lacks one of the inputs.
+            InvalidInput: A part of the table lacks one of the inputs, or the models would get altered ones.
         """
         features = self._inputs.rows.features if self._infers_format else self.input_columns
         sample.check_columns(features)
 
         pool = self._inputs.pool
+        check_inputs(self, self._inputs.rows, pool)
+
         item_format = pool.model_dump_json(include={"classes", "input_shape", "input_dtype", "columns", "token_limits"})
         if self._infers_format:
             pool = pool.model_copy(update={"columns": self.sample.allow_fractions(pool.columns)})
@@ -247,7 +252,7 @@ class ScoringProject(ProjectFolder):
         file = self.file
         differs = self._options.differs
         if file.promise is not None and file.promise.states_class_limits and differs is None:
-            remedy = f"add --certified, or {self._differs_option()} to go without it"
+            remedy = f"add --certified, or {self._differs_option()} to limit only rare classes"
             raise InvalidInput(
                 Problem(location(self, "promise.each_class"), "is not certified for a table", remedy=remedy)
             )

@@ -9,10 +9,12 @@ from collections.abc import Callable, Iterator
 from contextlib import ExitStack
 from dataclasses import replace
 
-from coe.errors import TooManyFailures
+from coe.errors import CannotCertify, TooManyFailures, Unavailable
+from coe.members.checks.batch_effects import check_batch_effects, may_depend_on_batch
 from coe.profiling.timing_sample import SAMPLE_ROWS
 from coe.project.cache import digest
 from coe.project.classifiers.check.recall_text import plan_recall_losses, recall_warning
+from coe.project.classifiers.live.refutation import live_evidence
 from coe.project.classifiers.project import ClassifierProject
 from coe.project.classifiers.scoring import records
 from coe.project.classifiers.scoring.abandoned_batches import collect_abandoned_batches
@@ -29,6 +31,7 @@ from coe.project.classifiers.scoring.table_notes import TableNotes
 from coe.project.classifiers.stages.long_texts import long_row_notes, uncertified_row_notes
 from coe.project.classifiers.stages.prompted_models import reply_warnings
 from coe.project.folder import locked
+from coe.project.history import pin_notice
 from coe.report.jobs import Estimate, JobBill
 from coe.scoring.passes import PassRunner
 from coe.scoring.result_file import ResultFile
@@ -61,6 +64,7 @@ def run_job(
     if scoring.uses_certified:
         with locked(project, "coe score"):  # the job itself writes only to its own files
             plan = project.plan()
+            _refuse_undone_or_refuted(project, plan)
             if plan.cascade != plan.cascade.unmonitored:
                 plan = project.stages.plans.unmonitored_plan()
 
@@ -113,6 +117,8 @@ def _run_steps(
 
     # Measure the models on the pilot sample.
     supply = TierSupply(backends, pilot)
+    if plan is None and backends.state.is_new and backends.state.job.rows >= MIN_ROWS:
+        _check_reference(backends, pilot.sample)
     supply.prepare(certified)
     if scoring.on_cluster and plan is None:
         backends.profiles = scoring.profile_models(backends.pool.members, pilot.sample.shared.x[:SAMPLE_ROWS])
@@ -139,6 +145,25 @@ def _run_steps(
     executor.write_result(output, scales, prefers_reference=plan is None)
     backends.state.clean_up()
     return estimate
+
+
+def _refuse_undone_or_refuted(project: ClassifierProject, plan: Plan) -> None:
+    """Refuse the project's cascade if a rollback has undone it, or if audits have refuted its certificate."""
+    remedy = "Until then, certify the table itself with --differs"
+    if notice := pin_notice(project.cache):
+        raise Unavailable(f"{notice}\n{remedy}")
+    if refutation := live_evidence(project, plan).refutation:
+        raise CannotCertify(f"{refutation}\n{remedy}")
+
+
+def _check_reference(backends: Backends, sample: PilotRows) -> None:
+    """Refuse a reference model that depends on its batch, since its batches will have only the escalated rows.
+
+    The other models need no test, because the certificate is about the outputs that they have really given.
+    """
+    reference = backends.pool.member(backends.state.job.reference)
+    if may_depend_on_batch(reference):
+        check_batch_effects(reference, backends.pool, backends.project.folder, sample.shared.x)
 
 
 def _long_row_notes(scoring: ScoringProject, pool: Pool, sample: PilotRows) -> Iterator[str]:

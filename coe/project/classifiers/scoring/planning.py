@@ -16,6 +16,7 @@ import numpy as np
 
 from coe.cascade.evaluate import route
 from coe.cascade.table_certificate import answers_and_scores, cheapest_first_tier
+from coe.cascade.table_classes import RareClass, rare_classes
 from coe.cascade.table_forecast import CertificateForecast, Escalation, evidence_of, simulate_escalation
 from coe.cost.machines import HERE
 from coe.cost.model import SECONDS_PER_HOUR
@@ -26,6 +27,7 @@ from coe.project.classifiers.scoring.population import Population
 from coe.report import formatting
 from coe.report.jobs import Estimate, estimate_of
 from coe.scoring.pass_planning import BATCH_WINDOW_S, cheapest_in_one_region, required_deadline_s
+from coe.scoring.store import OutputView
 from coe.types import BoolArray, Cascade, FloatArray, IntArray, Tier
 from coe.types.jobs import API, BATCH_API, FirstTier, Job, Pass
 
@@ -147,6 +149,15 @@ class JobPlanner:
         sample_pass = self._requests_pass(job.reference, sample)._replace(allow_batch_api=False)
         return [*passes, sample_pass, _share_of(self._requests_pass(job.reference, others), escalation, statistic)]
 
+    def rare_classes(self, tier: FirstTier, sample: OutputView) -> list[RareClass]:
+        """Return the rare classes in random rows that the reference model has answered, if these get limits."""
+        if not self.backends.project.limits_rare_classes:
+            return []
+
+        votes = sample.outputs([*tier.members, self.backends.state.job.reference])
+        answers, _ = answers_and_scores(tier.members, tier.rule, votes.columns(range(len(tier.members))))
+        return rare_classes(votes, answers, self.backends.pool.classes)
+
     # --- The first tier -----------------------------------------------------------------------------------------------
 
     def _cheapest_new_tier(self, job: Job) -> FirstTier | None:
@@ -158,7 +169,9 @@ class JobPlanner:
 
         guarantee = self.population.guarantee()
         costs = self._planning_costs(job.reference)
-        return cheapest_first_tier(self.pilot.outputs(), job.reference, row_usd, guarantee, sample_row_usd, costs)
+        classes = self.backends.pool.classes if self.backends.project.limits_rare_classes else ()
+        pilot = self.pilot.outputs()
+        return cheapest_first_tier(pilot, job.reference, row_usd, guarantee, sample_row_usd, costs, classes)
 
     def _resized_kept_tier(self, job: Job) -> FirstTier | None:
         """Return the kept tier with the sample size that suits this table, or None if no sample can pass."""
@@ -178,13 +191,15 @@ class JobPlanner:
             answers, score = answers_and_scores(tier.members, tier.rule, outputs.outputs(tier.members))
             if job.kept is not None and job.reuses == "tier":
                 evidence = job.kept.evidence
+                rare = []  # its thresholds have met the limits of an earlier job
             else:
                 evidence = evidence_of(score, answers != outputs[job.reference].answers, tier.thresholds)
+                rare = self.rare_classes(tier, outputs)
 
             guarantee = self.population.guarantee()
             costs = self._planning_costs(job.reference)
             forecast = CertificateForecast(
-                guarantee, tier.thresholds, evidence, score, costs, self._previewed_share(job)
+                guarantee, tier.thresholds, evidence, score, costs, self._previewed_share(job), rare
             )
             self._forecasts[key] = forecast
         return self._forecasts[key]

@@ -7,13 +7,16 @@ from collections.abc import Iterator
 import numpy as np
 
 from coe.cascade.duplicates import check_duplicates
+from coe.cascade.recall import label_indicators
 from coe.data.dataset import DataSet, DataSummary
 from coe.data.images import has_16_bits
 from coe.data.labels import listed
 from coe.errors import InvalidInput, Problem, Remedy
+from coe.members.checks.class_order import likely_label_order
 from coe.project.classifiers.keys.remedy_lines import with_project_values
 from coe.project.classifiers.stages.input_dtype import rounding_problems
 from coe.project.classifiers.stages.inputs import data_settings
+from coe.project.classifiers.stages.multi_label import assumed_order
 from coe.project.folder import ProjectFolder, location
 from coe.storage.proposed_keys import DataKeys
 from coe.types import Front, Pool
@@ -22,9 +25,15 @@ from coe.types.tables import PredictionTable
 INSPECTED_IMAGES = 100
 
 
+def check_inputs(project: ProjectFolder, rows: DataSet, pool: Pool) -> None:
+    """Raise `InvalidInput` if models would get altered inputs. It runs no model."""
+    if problems := _altered_inputs(project, rows, pool):
+        raise InvalidInput(problems)
+
+
 def check_rows(project: ProjectFolder, rows: DataSet, pool: Pool) -> None:
     """Raise `InvalidInput` if rows seem dependent, or if models would get altered inputs. It runs no model."""
-    problems = [*rounding_problems(project, data_settings(project), pool, rows.x), *_clipping(project, rows, pool)]
+    problems = _altered_inputs(project, rows, pool)
 
     file = project.file
     tiers = [model for tier in file.cascade for model in tier.ask]
@@ -58,11 +67,27 @@ def check_classes(project: ProjectFolder, summary: DataSummary | None, table: Pr
         raise InvalidInput(Problem(where, rule, f"{summary.minus_one:,} rows", remedy))
 
 
-def check_sample(project: ProjectFolder, front: Front, table: PredictionTable) -> None:
+def check_label_order(project: ProjectFolder, pool: Pool, table: PredictionTable) -> None:
+    """Raise `InvalidInput` if the labels contradict the order that is assumed for multi-label models' outputs."""
+    if project.file.is_label_free or not assumed_order(project, pool):
+        return
+
+    truth = label_indicators(table, table.labels)
+    for member in pool.members:
+        given = label_indicators(table, table.outputs([member.name]).answers[:, 0])
+        if (meant := likely_label_order(given, truth)) is not None:
+            keys = DataKeys(file=data_settings(project).file, classes=[pool.labels[index] for index in meant])
+            rule = f"must list the labels in the order of {member.name}'s outputs, which is not {listed(pool.labels)}"
+            remedy = with_project_values(Remedy("write ", keys), project)
+            raise InvalidInput(Problem(location(project, "data.classes"), rule, remedy=remedy))
+
+
+def check_sample(project: ProjectFolder, front: Front, table: PredictionTable, distinct_rows: int) -> None:
     """Raise `InvalidInput` if `data.sample` is omitted, and would decide whether a cascade of the front passes."""
     keys = DataKeys(file=data_settings(project).file, sample="traffic")
     remedy = Remedy("if the rows are real requests, write ", keys, "; otherwise, write `sample: distinct` there")
-    check_duplicates(front, table, location(project, "data.sample"), with_project_values(remedy, project))
+    where = location(project, "data.sample")
+    check_duplicates(front, table, where, with_project_values(remedy, project), distinct_rows)
 
 
 def _dependence(project: ProjectFolder, summary: DataSummary) -> Iterator[Problem]:
@@ -82,6 +107,10 @@ def _dependence(project: ProjectFolder, summary: DataSummary) -> Iterator[Proble
     if "time" not in settings.model_fields_set and summary.sorted_by:
         rule = "must say whether rows from one period are alike, since a random split would then overstate accuracy"
         yield undeclared("time", summary.sorted_by, rule, f"rows that are sorted by '{summary.sorted_by}'")
+
+
+def _altered_inputs(project: ProjectFolder, rows: DataSet, pool: Pool) -> list[Problem]:
+    return [*rounding_problems(project, data_settings(project), pool, rows.x), *_clipping(project, rows, pool)]
 
 
 def _clipping(project: ProjectFolder, rows: DataSet, pool: Pool) -> Iterator[Problem]:

@@ -409,7 +409,7 @@ class Cascades:
         table = self._predictions.table()
 
         def check() -> bool:
-            check_sample(self._project, front, table)
+            check_sample(self._project, front, table, len(self._predictions.rows))
             return True
 
         if table.duplicates:

@@ -25,7 +25,7 @@ from coe.data.labels import listed
 from coe.data.records import as_dicts
 from coe.errors import CoeError, InvalidInput, Problem, gathered
 from coe.members.checks import library_answers
-from coe.members.checks.batch_effects import check_batch_effects
+from coe.members.checks.batch_effects import check_batch_effects, may_depend_on_batch
 from coe.members.checks.class_order import FEWEST_ROWS, refuse_other_order
 from coe.members.checks.majority import no_better_than_majority
 from coe.members.checks.one_class import one_class_warning
@@ -95,6 +95,7 @@ class Predictions:
         table = self.table()
         hub_models.compare_mismatched_again(self._project, self._inputs.pool, self._inputs.rows)
         assumptions.check_classes(self._project, self._inputs.rows.found, table)
+        assumptions.check_label_order(self._project, self._inputs.pool, table)
         self._check_class_order(table)
 
     def held_out_table(self) -> PredictionTable:
@@ -118,6 +119,11 @@ class Predictions:
             completed = self._with_prevalence(self._inputs.complete(table))
             self._last_completed = (table, self._with_sizes(completed, fingerprints))
         return self._last_completed[1]
+
+    @property
+    def rows(self) -> DataSet:
+        """All rows of the data, including those that only train students."""
+        return self._inputs.rows
 
     @property
     def prevalence(self) -> dict[str, float]:
@@ -478,11 +484,8 @@ class Predictions:
             for member in self._inputs.pool.members
             if member.traits.has_library_answers and data.x.ndim == 2 and not pool.labels
         ]
-        # Models from the Hub are compared with their pipelines instead, which run each row alone.
         batch_tests = [
-            partial(test_batches, member)
-            for member in self._inputs.pool.members
-            if member.traits.is_local and not member.traits.loads_hub_model and not member.logged
+            partial(test_batches, member) for member in filter(may_depend_on_batch, self._inputs.pool.members)
         ]
 
         warnings = [warning for of_model in gathered(*comparisons, *batch_tests) for warning in of_model]
