@@ -1,8 +1,9 @@
 """The calls to a tier's members: concurrency limits, timeouts, retries, hedging and billing.
 
 A call that exceeds the SLO is *overdue*, and its placement is avoided. A voter's call then times out, because a later
-tier can answer instead. Nothing replaces the last tier, so with `waits_for_slow_calls`, its call is hedged and goes on
-until the client's deadline, or else for `max_wait_s`. Either way, a reply is used if its queries still wait.
+tier can answer instead. Nothing replaces the last tier, so with `waits_for_slow_calls`, its call goes on until the
+client's deadline, or else for `max_wait_s`. Either way, a reply is used if its queries still wait, and
+`coe.router.suspects` decides whether they may go to another replica.
 
 The steps are callbacks, because a chain of coroutines per call took a sixth of the router's CPU time.
 """
@@ -24,7 +25,6 @@ from coe.router.context import RouterContext
 from coe.router.diagnosis import Diagnosis
 from coe.router.outages import OutageDetector
 from coe.router.pending_batch import PendingBatch
-from coe.router.quarantine import Quarantine
 from coe.router.queries import (
     Batch,
     DeviceLost,
@@ -39,6 +39,7 @@ from coe.router.queries import (
     work_of,
 )
 from coe.router.shared_calls import split_call
+from coe.router.suspects import Suspects
 from coe.router.timeouts import Timeout
 from coe.types import IntArray, Placement
 from coe.types.causes import MODEL_FAILED, MODEL_HUNG, MODEL_MISSING, Cause
@@ -50,11 +51,13 @@ SLOW_FACTOR = 1.5
 """The multiple of its planned time from which a batch is evidence of a slow model."""
 LARGE_CALL_SLOS = 4
 """The multiple of the SLO for which a call with large items may explain the timeouts of other calls."""
+START_NOTICE_S = 0.3
+"""The time within which a router learns that a replica has started a call."""
 
 
 @dataclass(slots=True, eq=False)
 class _Attempt:
-    """One attempt to get a member's votes on some rows of a batch. It consists of a call and possibly a hedged copy."""
+    """One attempt to get a member's votes on some rows of a batch. It consists of a call and possibly a copy."""
 
     member: str
     batch: PendingBatch
@@ -73,6 +76,13 @@ class _Attempt:
     has_reply: bool = False
     has_ended: bool = False
     hedge_timer: asyncio.Handle | None = None
+    verdict: asyncio.Future[None] | None = None
+    """Set only for a suspect that goes alone. It is done once the call has ended or is overdue."""
+
+    def end_trial(self) -> None:
+        """Let the next suspect go."""
+        if self.verdict is not None and not self.verdict.done():
+            self.verdict.set_result(None)
 
 
 @dataclass(slots=True, eq=False)
@@ -93,6 +103,8 @@ class _Call:
     task: asyncio.Future[MemberReply] | None = None
     is_overdue: bool = False
     has_timed_out: bool = False
+    is_suspect: bool = False
+    """Whether it has made its items suspects."""
 
 
 class TierCaller:
@@ -151,7 +163,8 @@ class TierCaller:
         """Deployments whose latest call took much longer than planned."""
         self._large_calls: set[_Call] = set()
         """The calls with large items that have not ended, even if they have timed out."""
-        self._quarantines = {member: Quarantine() for member in placements}
+        self._suspects = {member: Suspects() for member in placements}
+        self._suspects_turn = {member: asyncio.Lock() for member in placements}
 
         for lead, lead_placements in placements.items():
             diagnosis.models.update(dict.fromkeys(lead_placements[0].members, diagnosis.models[lead]))
@@ -193,8 +206,8 @@ class TierCaller:
     def _dispatch(self, member: str, batch: PendingBatch, rows: IntArray, *, may_retry: bool) -> None:
         """Pick a placement for an attempt, and start it as soon as that has a free slot."""
         requested_s = self._context.clock()
-        if self._quarantines[member].suspects:
-            rows = self._bar_quarantined(member, batch, rows)
+        if self._suspects[member]:
+            rows = self._set_suspects_aside(member, batch, rows)
 
         index = self._pickers[member].pick(requested_s) if len(rows) else None
         if index is None:
@@ -213,14 +226,6 @@ class TierCaller:
         else:
             waiting = self._wait_for_slot(member, index, batch, rows, requested_s, may_retry=may_retry)
             self._context.tasks.start(batch.await_guarded(waiting))
-
-    def _bar_quarantined(self, member: str, batch: PendingBatch, rows: IntArray) -> IntArray:
-        """Fail the votes on the items that have hung a member, and return the other rows."""
-        now_s = self._context.clock()
-        is_barred = np.array([self._quarantines[member].bars(batch.queries[row].item, now_s) for row in rows], bool)
-        for column in self._columns[member]:
-            batch.mark_missing(rows[is_barred], column, Cause(MODEL_HUNG, member))
-        return rows.compress(~is_barred)
 
     def _spillover_index(self, member: str, index: int) -> int:
         """Return the placement to use instead of one that is both slow and full, or else `index` itself.
@@ -263,7 +268,7 @@ class TierCaller:
 
     def _start_attempt(
         self, member: str, index: int, batch: PendingBatch, rows: IntArray, requested_s: float, *, may_retry: bool
-    ) -> None:
+    ) -> _Attempt:
         """Make an attempt's first call and schedule its hedge. The caller has taken a slot for it."""
         placement = self._placements[member][index]
         start_s = self._context.clock()
@@ -286,6 +291,7 @@ class TierCaller:
             attempt.hedge_timer = batch.loop.call_later(hedge_after * planned_s, batch.run_guarded, hedge)
 
         self._start_call(attempt, index, start_s)
+        return attempt
 
     def _start_call(
         self, attempt: _Attempt, index: int, start_s: float, release_hedge_slot: Callable[[], None] | None = None
@@ -338,6 +344,77 @@ class TierCaller:
                 return index
         return None
 
+    # --- Suspects -----------------------------------------------------------------------------------------------------
+
+    def _set_suspects_aside(self, member: str, batch: PendingBatch, rows: IntArray) -> IntArray:
+        """Have the suspects among some rows sent alone, and return the other rows."""
+        is_suspect = np.array([batch.queries[row].item in self._suspects[member] for row in rows], dtype=np.bool_)
+        if is_suspect.any():
+            self._start_trials(member, batch, rows[is_suspect])
+        return rows.compress(~is_suspect)
+
+    def _start_trials(self, member: str, batch: PendingBatch, rows: IntArray) -> None:
+        batch.expect_another_call(self._columns[member])
+        self._context.tasks.start(batch.await_guarded(self._run_trials(member, batch, rows)))
+
+    async def _run_trials(self, member: str, batch: PendingBatch, rows: IntArray) -> None:
+        """Send each row alone, in turn with the suspects of other batches. Those that may not go get no vote."""
+        unsent = []
+        for row in rows.tolist():
+            async with self._suspects_turn[member]:
+                if not await self._try_alone(member, batch, row):
+                    unsent.append(row)
+
+        for column in self._columns[member]:
+            batch.mark_failed(np.array(unsent, dtype=np.int64), column, Cause(MODEL_HUNG, member))
+
+    async def _try_alone(self, member: str, batch: PendingBatch, row: int) -> bool:
+        """Send a suspect if the rule allows it, and wait until its call has ended or is overdue."""
+        now_s = self._context.clock()
+        replicas = self._capacity.replicas_of(self._placements[member])
+        if not batch.undecided[row] or not self._suspects[member].may_send(batch.queries[row].item, replicas, now_s):
+            return False
+
+        index = self._pickers[member].pick(now_s)
+        if index is None:
+            return False
+
+        await self._slots[self._placements[member][index].deployment].take()
+        batch.expect_another_call(self._columns[member])
+        attempt = self._start_attempt(member, index, batch, np.array([row]), now_s, may_retry=False)
+        if attempt.hedge_timer is not None:
+            attempt.hedge_timer.cancel()
+
+        attempt.verdict = batch.loop.create_future()
+        await attempt.verdict
+        return True
+
+    def _blames_items(self, call: _Call) -> bool:
+        """Return whether an overdue call may be stuck on its own items. No item occupies a hosted model."""
+        assert call.task is not None
+        may_have_started = self._context.on_overdue(call.task)
+        is_too_early = self._context.clock() - call.start_s < START_NOTICE_S
+        return call.placement.api is None and (may_have_started or is_too_early)
+
+    def _suspect_items(self, call: _Call) -> None:
+        attempt = call.attempt
+        call.is_suspect = True
+
+        bars = attempt.verdict is not None and self._context.bars_items
+        items = (query.item for query in attempt.queries)
+        self._suspects[attempt.member].on_overdue(call, items, self._context.clock(), bars=bars)
+
+    def _clear_items(self, call: _Call, task: asyncio.Future[MemberReply]) -> None:
+        """Clear the items of a call that the model has finished, or that was suspected although it never ran."""
+        error = ConnectionError() if task.cancelled() else task.exception()
+        if isinstance(error, Withdrawn):
+            is_cleared = call.is_suspect
+        else:
+            is_cleared = not isinstance(error, ConnectionError | NoReplica)
+
+        items = [query.item for query in call.attempt.queries] if is_cleared else []
+        self._suspects[call.attempt.member].on_end(call, items, self._context.clock())
+
     # --- Ending a call ------------------------------------------------------------------------------------------------
 
     def _on_overdue(self, call: _Call) -> None:
@@ -350,6 +427,8 @@ class TierCaller:
         if not is_explained:
             self._diagnosis.models[member].on_overdue(now_s, call.start_s)
         if not call.may_outlast_slo:
+            if self._blames_items(call):
+                self._suspect_items(call)
             self._on_timeout(call)
             return
 
@@ -358,17 +437,17 @@ class TierCaller:
         self._keep_waiting(call)
 
     def _keep_waiting(self, call: _Call) -> None:
-        """Look for another replica for an overdue call, once per SLO, until its time is up."""
+        """Look for another way to answer an overdue call, once per SLO, until its time is up."""
         self._on_long_call()
 
         attempt = call.attempt
         now_s = self._context.clock()
-        is_needed = not attempt.has_ended and len(attempt.batch.undecided_among(attempt.rows)) > 0
-
-        if not is_needed and call.task is not None:
+        rows = attempt.rows[:0] if attempt.has_ended else attempt.batch.undecided_among(attempt.rows)
+        if not len(rows) and call.task is not None:
             self._context.withdraw(call.task)
-        elif attempt.may_retry and attempt.calls_pending == 1 and not self._diagnosis.models[attempt.member].is_slow:
-            self._fail_over(call)
+
+        if not call.is_suspect and now_s - call.start_s >= START_NOTICE_S:
+            self._examine(call, rows)
 
         # One client's short deadline must not make the placement count as down.
         remaining_s = max(attempt.due_s, attempt.requested_s + max_wait_s(self._slo_s)) - now_s
@@ -377,8 +456,24 @@ class TierCaller:
         else:
             self._set_timer(call, max(0.0, remaining_s), self._on_timeout)
 
-    def _fail_over(self, call: _Call) -> None:
-        """Duplicate an overdue call on another healthy placement, or else on another replica that has replied since."""
+    def _examine(self, call: _Call, rows: IntArray) -> None:
+        """Find out whether the items or the replica delay a call, and send its waiting rows elsewhere if that helps."""
+        attempt = call.attempt
+        if self._blames_items(call):
+            self._suspect_items(call)
+        attempt.end_trial()
+
+        is_only_call = attempt.may_retry and attempt.calls_pending == 1
+        if not len(rows) or not is_only_call or self._diagnosis.models[attempt.member].is_slow:
+            return
+
+        if call.is_suspect:
+            self._start_trials(attempt.member, attempt.batch, rows)
+        else:
+            self._resend(call)
+
+    def _resend(self, call: _Call) -> None:
+        """Send a call that has not started to another healthy placement, or else to another replica."""
         attempt = call.attempt
         picker = self._pickers[attempt.member]
         indices = sorted(picker.healthy, key=lambda index: index == call.placement_index)
@@ -399,6 +494,7 @@ class TierCaller:
         batch = call.attempt.batch
         call.has_timed_out = True
         batch.has_timed_out = True
+        call.attempt.end_trial()
         if call.task is not None:
             self._context.withdraw(call.task)
 
@@ -422,6 +518,10 @@ class TierCaller:
         if call.is_overdue:
             self._diagnosis.models[attempt.member].on_overdue_end(self._context.clock(), call.start_s)
         self._large_calls.discard(call)
+        if call.is_suspect or self._suspects[attempt.member]:
+            self._clear_items(call, task)
+        attempt.end_trial()
+
         if call.timeout_timer is not None:
             call.timeout_timer.cancel()
         if call.withdrawal_timer is not None:
@@ -436,6 +536,8 @@ class TierCaller:
             elif not call.has_timed_out:
                 self._deliver_or_retry(attempt, votes)
             elif votes is not None:
+                if attempt.batch.is_split:  # The timeout has already ended this part, and others may be open.
+                    attempt.batch.expect_another_call(self._columns[attempt.member])
                 self._add_votes(attempt, votes)
         except Exception as error:  # A bug in the router. `_record_outcome` handles the errors of members.
             self._abort(attempt, error)
@@ -599,8 +701,6 @@ class TierCaller:
         # A hosted model has no planned busy time, so only the SLO shows that it is slow.
         is_slow = call.is_overdue if placement.api else reply.busy_s > SLOW_FACTOR * placement.work_s(work)
         self._diagnosis.models[member].on_reply(now_s, call.start_s, is_slow=is_slow)
-        if self._quarantines[member].suspects:
-            self._quarantines[member].on_reply((query.item for query in call.attempt.queries), now_s)
 
     def _report_error(self, call: _Call, error: Exception) -> None:
         """Update a placement's health after a failed call."""
@@ -614,9 +714,6 @@ class TierCaller:
 
         is_missing = is_lost or isinstance(error, NoReplica | Unavailable)
         self._diagnosis.models[member].on_fault(now_s, MODEL_MISSING if is_missing else MODEL_FAILED)
-        if is_lost and self._context.quarantines_items:
-            items = (query.item for query in call.attempt.queries)
-            self._quarantines[member].on_replica_lost(items, call.start_s, now_s)
 
     def _is_alone(self, call: _Call) -> bool:
         """Return whether a call went to its member's only replica."""

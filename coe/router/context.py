@@ -110,8 +110,8 @@ class RouterContext:
     """Whether a query fails instead of getting an answer that a missing vote or tier could have changed."""
     waits_for_slow_calls: bool = False
     """Whether the last tier's calls may outlast the SLO. See `coe.router.calls`."""
-    quarantines_items: bool = False
-    """Whether an item that hangs a model is kept from it. See `coe.router.quarantine`."""
+    bars_items: bool = False
+    """Whether an item that hangs a model alone is kept from it. See `coe.router.suspects`."""
     outages: Sequence[VoterOutage] = ()
     """The plan's responses to the loss of a voter."""
     is_starting: Callable[[], bool] = bool
@@ -140,6 +140,8 @@ class RouterContext:
     """The threads in which a replica decodes images, for each deployment that has several."""
     withdraw: Callable[[asyncio.Future[MemberReply]], None] = lambda _call: None
     """Asks the replica to drop a call unless it has started. A dropped call ends with `Withdrawn`."""
+    on_overdue: Callable[[asyncio.Future[MemberReply]], bool] = lambda _call: True
+    """Steers new calls away from a call's replica. Returns False if that is known not to have started the call."""
 
     on_call_failure: Callable[[str, Exception], None] = lambda _deployment, _error: None
     """Receives the deployment and the error of each call that failed or timed out."""

@@ -71,6 +71,8 @@ class PendingBatch:
         self.has_large_items = has_large_items
         self.has_timed_out = False
         """Whether a call got no reply within the latency SLO."""
+        self.is_split = False
+        """Whether a member has got its rows in several calls."""
         self.loop = asyncio.get_running_loop()
         self._tier = tier
         self._clock = clock
@@ -96,6 +98,8 @@ class PendingBatch:
         """The number of rounds that have started."""
         self._members_called = 0
         self._members_pending: set[int] = set()
+        self._other_calls: list[int] = []
+        """A member's column for each of its further calls in this round, which have only some of the rows."""
         self._is_last_round = False
         self._count_votes_handle: asyncio.Handle | None = None
 
@@ -135,6 +139,11 @@ class PendingBatch:
         self._members_pending = set(columns)
         self._is_last_round = is_last
         self.requested[rows[:, np.newaxis], columns] = True
+
+    def expect_another_call(self, columns: Sequence[int]) -> None:
+        """Wait for one more result from the members in `columns`, each of which may decide its own rows."""
+        self._other_calls += columns
+        self.is_split = True
 
     def add_votes(self, rows: IntArray, column: int, votes: Votes) -> None:
         """Store one member's votes on `rows`. Votes on queries that have left the tier are ignored."""
@@ -196,6 +205,11 @@ class PendingBatch:
 
     def _on_member_done(self, column: int) -> None:
         """Count the votes if the round is complete, or schedule a count if an early decision is possible."""
+        if column in self._other_calls:
+            self._other_calls.remove(column)
+            self._count_votes()
+            return
+
         self._members_pending.remove(column)
         members_done = self._members_called - len(self._members_pending)
 

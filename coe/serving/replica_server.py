@@ -31,6 +31,7 @@ from coe.serving.wire import (
     KEY_BYTES,
     NONCE_BYTES,
     PROOF_BYTES,
+    START_NOTICE,
     WITHDRAWN,
     End,
     LongMessage,
@@ -60,6 +61,8 @@ SEND_TIMEOUT_S = 2.0
 MAX_HANDSHAKES = 64
 """The limit on concurrent handshakes. A new one evicts the oldest, so that silent peers cannot lock routers out."""
 
+_HOLD_BACK = getattr(socket, "MSG_MORE", 0)
+
 PredictBatch = Callable[[np.ndarray], MemberReply | Future[MemberReply]]
 """Runs a loaded model on a batch, or queues the batch in a `coe.serving.pipeline.Pipeline`."""
 
@@ -75,6 +78,7 @@ class _Job:
 
     batch: np.ndarray
     on_outcome: OutcomeCallback
+    on_start: Callable[[], None] = lambda: None
     is_withdrawn: bool = False
     in_pipeline: Future[MemberReply] | None = None
 
@@ -288,7 +292,7 @@ class ModelThread:
         if batch is None or self.is_closing:
             router.send_message({"closing": True})
         else:
-            router.job = _Job(batch, router.send_outcome)
+            router.job = _Job(batch, router.send_outcome, router.send_start_notice)
             self._batches.append(router.job)
 
     def _run(self, load: Callable[[], PredictBatch], loaded: Future[None]) -> None:
@@ -306,7 +310,7 @@ class ModelThread:
             self._is_predicting = True
             while self._batches:
                 job = self._batches.popleft()
-                outcome = Withdrawn() if job.is_withdrawn else self._run_batch(predict, job.batch)
+                outcome = Withdrawn() if job.is_withdrawn else self._run_batch(predict, job)
                 if isinstance(outcome, Future):
                     job.in_pipeline = outcome
                     self._finish_later(outcome, job.on_outcome)
@@ -320,13 +324,14 @@ class ModelThread:
             key.fileobj.close()  # type: ignore[union-attr]  # all are sockets
         self._selector.close()
 
-    def _run_batch(self, predict: PredictBatch, batch: np.ndarray) -> Outcome | Future[MemberReply]:
+    def _run_batch(self, predict: PredictBatch, job: _Job) -> Outcome | Future[MemberReply]:
         """Run a batch, and return the reply or the error. After the device is lost, all batches fail."""
         if self.device_error is not None:
             return RuntimeError(self.device_error)
 
+        job.on_start()
         try:
-            return predict(batch)
+            return predict(job.batch)
         except BaseException as error:  # a model that calls sys.exit() must not end the thread
             return error
 
@@ -394,6 +399,7 @@ class RouterSocket:
         self.job: _Job | None = None
 
         self._long_message: LongMessage | None = None  # received in place, bypassing the buffer
+        self._has_sent_notice = False
         self._is_closed = False
         connection.setblocking(False)
 
@@ -438,6 +444,11 @@ class RouterSocket:
         elif self.job is not None:
             self.job.withdraw()
 
+    def send_start_notice(self) -> None:
+        """Send the first byte of the reply. The kernel holds it for 0.2 s, so a quick reply still takes one packet."""
+        with suppress(OSError):  # the reply will notice a lost router
+            self._has_sent_notice = self._connection.send(START_NOTICE, _HOLD_BACK) > 0
+
     def send_outcome(self, outcome: Outcome, queue_length: int) -> None:
         """Send the model's reply, or its error, which the router counts as a missing vote."""
         self.job = None
@@ -475,8 +486,13 @@ class RouterSocket:
         if self._is_closed:
             return
 
+        chunks = message(head, array, is_padded=self._has_sent_notice)
+        if self._has_sent_notice:
+            chunks[0] = chunks[0][len(START_NOTICE) :]
+            self._has_sent_notice = False
+
         try:
-            for chunk in message(head, array):
+            for chunk in chunks:
                 self._write(chunk)
         except OSError:
             self._close()

@@ -84,6 +84,10 @@ class ServeModels(ModelAccess):
         """Ask the replica of a direct call to drop it, unless it has started."""
         self._pool.withdraw(reply)
 
+    def on_overdue(self, reply: asyncio.Future[MemberReply]) -> bool:
+        """Steer new calls away from an overdue call's replica, and return whether it may have started that call."""
+        return self._pool.on_overdue(reply)
+
     async def _call_by_serve(self, placement: Placement, batch: np.ndarray) -> MemberReply:
         self.connect()
 

@@ -32,6 +32,10 @@ class ModelAccess:
     def withdraw(self, reply: asyncio.Future[MemberReply]) -> None:
         """Ask a replica to drop a call that is overdue."""
 
+    def on_overdue(self, _reply: asyncio.Future[MemberReply], /) -> bool:
+        """Steer new calls away from an overdue call's replica, and return whether it may have started that call."""
+        return True
+
     def has_replica(self, _deployment: str, /) -> bool:
         """Return whether a deployment has a running replica."""
         return True

@@ -26,6 +26,8 @@ log = logging.getLogger("coe.router")
 
 POLL_INTERVAL_S = 1.0
 CONNECT_TIMEOUT_S = 1.0
+OVERDUE_BATCHES = 100
+"""The balancer counts an overdue call as so many batches."""
 
 FailureHandler = Callable[["asyncio.Future[MemberReply]", Exception], None]
 """Receives the future of a call that failed, and the error."""
@@ -149,6 +151,15 @@ class ConnectionPool:
         for connections in self._connections.values():
             for connection in connections.values():
                 connection.withdraw(reply)
+
+    def on_overdue(self, reply: asyncio.Future[MemberReply]) -> bool:
+        """Steer new calls away from a call's replica until it ends. Return False if the replica has not started it."""
+        for connections in self._connections.values():
+            for connection in connections.values():
+                if connection.carries(reply):
+                    connection.count_as_more(reply, OVERDUE_BATCHES)
+                    return connection.has_started(reply)
+        return True
 
     def _on_call_failure(
         self,
@@ -402,6 +413,14 @@ class ReplicaConnection:
         """Withdraw a call, if it is one of this connection's. It fails with `Withdrawn` unless it has started."""
         if (socket := self._busy_sockets.get(reply)) is not None:
             socket.withdraw()
+
+    def carries(self, reply: asyncio.Future[MemberReply]) -> bool:
+        """Return whether a call has been sent on this connection, and is still open."""
+        return reply in self._busy_sockets
+
+    def has_started(self, reply: asyncio.Future[MemberReply]) -> bool:
+        """Return whether the replica has given notice that it runs one of this connection's calls."""
+        return self._busy_sockets[reply].has_started
 
     def _on_connect_done(
         self,

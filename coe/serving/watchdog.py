@@ -11,13 +11,14 @@ from collections.abc import Callable
 from concurrent.futures import Future
 from typing import Any, NamedTuple, TypeVar
 
-from coe.router.quarantine import MIN_HANG_S
 from coe.router.queries import Batch, holds_files
 
+MIN_HANG_S = 30.0
+"""The shortest time after which a call counts as hung."""
 MARGIN = 10
-"""A call may take this multiple of the SLO, and of the time that the previous call suggests for its size."""
-FIRST_CALL_S = 300.0
-"""The time for a call that may have to compile. It also caps what a long warm-up adds to the limit."""
+"""A call may take this multiple of the SLO, and of the time that the largest input so far suggests for its size."""
+MAX_GUESS_S = 300.0
+"""The most that a call gets on a guess: that it has to compile, or that its time grows with its size."""
 
 T = TypeVar("T")
 
@@ -46,13 +47,13 @@ class Watchdog:
         self.running: dict[int, _RunningCall] = {}
 
         self._longest_s = 0.0
-        self._previous: tuple[float, int] | None = None
-        """The duration and the size of the last call that returned."""
+        self._largest: tuple[float, int] | None = None
+        """The duration and the size of the latest of the largest calls that have returned."""
 
     def on_loaded(self) -> None:
         """Note the end of the warm-up. Whatever compiled during it may do so again for another shape."""
-        self._longest_s = max(self._longest_s, min(self._clock() - self._created_s, FIRST_CALL_S / 2))
-        self._previous = None
+        self._longest_s = max(self._longest_s, min(self._clock() - self._created_s, MAX_GUESS_S / 2))
+        self._largest = None
 
     def run(self, call: Callable[[], T], batch: Batch) -> T:
         """Make a call that works on `batch`, and return its result."""
@@ -67,7 +68,8 @@ class Watchdog:
 
         duration_s = self._clock() - start_s
         self._longest_s = max(self._longest_s, duration_s)
-        self._previous = (duration_s, max(1, size))
+        if self._largest is None or size >= self._largest[1]:
+            self._largest = (duration_s, max(1, size))
         return result
 
     def follow(self, abandoned: Future[Any]) -> None:
@@ -85,10 +87,10 @@ class Watchdog:
         return ""
 
     def _limit_s(self, size: int) -> float:
-        usual_s = FIRST_CALL_S
-        if self._previous is not None:
-            duration_s, previous_size = self._previous
-            usual_s = MARGIN * duration_s * max(1.0, size / previous_size)
+        usual_s = MAX_GUESS_S
+        if self._largest is not None:
+            duration_s, largest_size = self._largest
+            usual_s = min(MAX_GUESS_S, MARGIN * duration_s * max(1.0, size / largest_size))
         return max(self._min_limit_s, 2 * self._longest_s, usual_s)
 
 

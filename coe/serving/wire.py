@@ -10,6 +10,9 @@ connection begins with a proof that both sides know the replica's key, which is 
 
 A recorded handshake is useless, since the nonces are new each time. Later messages are neither signed nor encrypted: where Ray
 encrypts its connections, replicas open no port at all. This module is independent of Ray.
+
+A replica sends the first byte of its reply when it starts a batch. So a router can tell an input that hangs the model
+from a replica that has stopped or is busy with another call.
 """
 
 from __future__ import annotations
@@ -63,6 +66,9 @@ REPLY_KEYS = frozenset({"busy_s", "node", "ahead"})
 """The head of a reply with probabilities: seconds for the batch, node, and batches that wait at the replica."""
 WITHDRAWN = "withdrawn"
 """The key in the head of a router's message that withdraws its batch, and of the reply if the batch was dropped."""
+START_NOTICE = b"\0"
+"""The first byte of every message with a padded head."""
+_PADDING_BYTES = 256
 Message = tuple[dict[str, Any], np.ndarray | None]
 """The head, and the array where there is one."""
 
@@ -76,20 +82,27 @@ def is_plain(value: object) -> bool:
     return isinstance(value, np.ndarray) and value.dtype.kind in PLAIN
 
 
-def message(head: dict[str, Any], array: np.ndarray | None = None) -> list[bytes | memoryview]:
-    """The pieces of a message; `array` must be plain, or a batch of files."""
+def message(
+    head: dict[str, Any], array: np.ndarray | None = None, *, is_padded: bool = False
+) -> list[bytes | memoryview]:
+    """The pieces of a message; `array` must be plain, or a batch of files. A padded one starts with `START_NOTICE`."""
     if array is None:
-        text = orjson.dumps(head)
+        text = _head_text(head, is_padded)
         return [SIZES.pack(len(text), 0) + text]
     if holds_files(array):
         return _files_message(head, array[:, 0].tolist())
 
-    text = orjson.dumps({**head, "dtype": array.dtype.str, "shape": array.shape})
+    text = _head_text({**head, "dtype": array.dtype.str, "shape": array.shape}, is_padded)
     body = np.ascontiguousarray(array).reshape(-1).view(np.uint8)
     sizes = SIZES.pack(len(text), len(body))
     if len(body) <= SMALL_BYTES:
         return [b"".join((sizes, text, body.data))]
     return [sizes + text, body.data]
+
+
+def _head_text(head: dict[str, Any], is_padded: bool) -> bytes:
+    text = orjson.dumps(head)
+    return text + b" " * (-len(text) % _PADDING_BYTES) if is_padded else text
 
 
 def _files_message(head: dict[str, Any], files: list[bytes]) -> list[bytes | memoryview]:
@@ -249,6 +262,11 @@ class RouterEnd(End):
             return
         self._then = then
         self.transport.writelines(message({}, batch))
+
+    @property
+    def has_started(self) -> bool:
+        """Whether the replica has begun its reply."""
+        return bool(self._arrived)
 
     def withdraw(self) -> None:
         """Ask the replica to drop the batch unless it has started. A reply comes in either case."""

@@ -13,12 +13,11 @@ import orjson
 import pytest
 
 import coe
-from coe.errors import CannotCertify
 from benchmarks.classifiers.virtual_service import VirtualService, write_project
 from coe.data import images
 from coe.data.dataset import read_data
 from coe.data.item_column import ModelInputs
-from coe.errors import InvalidInput
+from coe.errors import CannotCertify, InvalidInput
 from coe.ledger import LedgerReader
 from coe.ledger.input_sample import InputFormat, Reservoir, SampledInput
 from coe.project.classifiers.live.data_key import with_data

@@ -117,7 +117,8 @@ def test_calls_go_to_the_standby_while_a_placement_hangs() -> None:
     cascade = factories.cascade(first=("small",))
     service = Service(cascade, latency_s=0.2)
     standby = placement("large", node_type="a100-node", traffic=0.0)
-    service.core = service.core_of(cascade, [placement("small"), placement("large"), standby], latency_s=0.2)
+    placements = [placement("small"), placement("large"), standby]
+    service.core = service.core_of(cascade, placements, latency_s=0.4, on_overdue=lambda _: False)  # it is paused
     hang = service.slow(60.0)
 
     async def by_place(where: Placement, batch: np.ndarray) -> MemberReply:

@@ -12,15 +12,12 @@ from benchmarks.service.disturbances.virtual import TABLE, Disturbance, serve, w
 from coe.ledger.summing import Tally
 from coe.report.summarise import summarise
 from coe.report.views.text import render_text
-from coe.router.quarantine import MIN_HANG_S, QUARANTINE_S
 from coe.router.queries import Overloaded
-from coe.serving.active_plan import ActivePlan, ModelAccess
 from coe.serving.http.protocol import answer_headers, rejection_headers
-from coe.simulator.virtual_clock import run_virtually
 from coe.types import Cascade, Tier
 from coe.types.causes import Cause, losses
 from tests.support import factories, plan_case
-from tests.support.core_case import Service, placement, running
+from tests.support.core_case import Service, placement
 
 SLO_S = 0.5
 STEADY_S = np.arange(0, 10, 1 / 15)
@@ -116,7 +113,7 @@ def test_every_view_gives_the_cause_of_each_lost_answer(code, arrival_s, disturb
 
 
 def test_a_reply_after_its_timeout_is_used_while_the_retry_is_running():
-    service = alone(waits=False, replicas=2)
+    service = alone(waits=False, replicas=2, on_overdue=lambda _: False)
     delays_s = [1.2 * SLO_S, 0.0, 10.0]
     service.faults["large"] = lambda where, batch: service.slow(delays_s.pop(0))(where, batch)
 
@@ -129,61 +126,3 @@ def test_a_reply_after_its_timeout_is_used_while_the_retry_is_running():
     (answer,) = service.during(talk())
     assert not delays_s
     assert answer.done_s == pytest.approx(1.2 * SLO_S, abs=0.01)
-
-
-def test_an_overdue_call_moves_to_another_replica():
-    service = alone(replicas=2)
-    delays_s = [60.0, 0.0]
-    service.faults["large"] = lambda where, batch: service.slow(delays_s.pop(0))(where, batch)
-
-    (answer,) = service.ask([0])
-    assert answer.done_s == pytest.approx(SLO_S, abs=0.01)
-
-
-def test_an_item_that_hangs_two_replicas_in_turn_does_not_reach_the_third():
-    service = alone(quarantines_items=True)
-    hangs = []
-
-    async def model(where, batch):
-        if 0 in batch:
-            hangs.append(batch)
-            await asyncio.sleep(MIN_HANG_S + 6)
-            raise ConnectionResetError
-        return service.honest(where, batch)
-
-    async def talk():
-        async with running(service.core):
-            for _ in range(4):
-                poisoned, neighbor = await service.asked([0, 1])
-                await asyncio.sleep(2 * MIN_HANG_S)
-                await service.asked([1])
-            assert (len(hangs), poisoned.cause, neighbor.status) == (2, "model_hung:large", "ok")
-
-            await asyncio.sleep(QUARANTINE_S)
-            await service.asked([0])
-            assert len(hangs) == 3
-
-    service.faults["large"] = model
-    run_virtually(talk())
-
-
-@pytest.mark.parametrize(("restarts", "expected"), [(False, 4), (True, 2)])
-def test_a_service_bars_an_item_only_if_it_restarts_hung_replicas(restarts, expected):
-    plan = with_workload(planned(), restarts_hung_replicas=restarts)
-    calls = Counter()
-
-    async def hang(where, _batch):
-        calls[where.member] += 1
-        await asyncio.sleep(MIN_HANG_S + 6)
-        raise ConnectionResetError
-
-    async def talk():
-        router = ActivePlan(plan, ModelAccess(hang), clock=asyncio.get_running_loop().time)
-        router.start()
-        for number in range(4):
-            await router.predict({f"q{number}": np.zeros(plan.pool.input_shape, np.float32)}, 10)
-            await asyncio.sleep(4 * MIN_HANG_S)
-        await router.close()
-
-    run_virtually(talk())
-    assert calls["large"] == expected

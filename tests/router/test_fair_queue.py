@@ -232,8 +232,8 @@ def test_large_texts_do_not_hide_a_replica_that_hangs():
     service = TwoTiers(work_of=lambda _work: 1e7)
 
     async def send_documents():
-        for _ in range(6):
-            await service.send([(1, 10_000)] * 2)
+        for number in range(6):
+            await service.send([(1, 10_000 + number)] * 2)
         assert service.core.tiers[0].retry_in_s() is not None
 
     service.run(send_documents())

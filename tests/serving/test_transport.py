@@ -20,6 +20,7 @@ from hypothesis import given
 from hypothesis import strategies as st
 from hypothesis.extra import numpy as hnp
 
+from coe.router.calls import START_NOTICE_S
 from coe.router.queries import MemberReply, Withdrawn
 from coe.serving import wire
 from coe.serving.replica_server import MAX_HANDSHAKES, PredictBatch, ReplicaServer, RouterSocket
@@ -196,6 +197,29 @@ def test_a_withdrawn_batch_does_not_run_unless_it_has_started(rows: int, has_pip
         with_a_port(partial(pipeline.submit, answer) if has_pipeline else answer, asked)
 
 
+def test_a_router_learns_which_of_two_open_calls_has_started() -> None:
+    may_finish = threading.Event()
+
+    def answer(batch: np.ndarray) -> MemberReply:
+        assert may_finish.wait(10)
+        return doubled(batch)
+
+    async def asked(_port: ReplicaServer, line: ReplicaConnection) -> None:
+        await line.open()
+        await line.open()
+        running = line.predict(BATCH)
+        await wait_until(lambda: line.has_started(running))
+        queued = line.predict(BATCH)
+        await asyncio.sleep(START_NOTICE_S)
+        assert not line.has_started(queued)
+
+        may_finish.set()
+        for reply in await asyncio.gather(running, queued):
+            np.testing.assert_array_equal(reply.probs, 2 * BATCH)
+
+    with_a_port(answer, asked)
+
+
 def test_concurrent_large_batches_get_matching_replies() -> None:
     async def asked(_port: ReplicaServer, line: ReplicaConnection) -> None:
         batches = [np.full((64, 31_000), n, dtype=np.float32) for n in range(4)]
@@ -235,8 +259,9 @@ def test_incomplete_reply_raises_instead_of_hanging(monkeypatch: pytest.MonkeyPa
             await asyncio.wait_for(line.predict(BATCH), TIMEOUT_S)
 
     def send_message(router: RouterSocket, head: dict[str, Any], array: np.ndarray | None = None) -> None:
-        router._write(sent({key: value for key, value in head.items() if key != "ahead"}, array))
+        send_whole(router, {key: value for key, value in head.items() if key != "ahead"}, array)
 
+    send_whole = RouterSocket.send_message
     monkeypatch.setattr(RouterSocket, "send_message", send_message)
     with_a_port(doubled, asked)
 

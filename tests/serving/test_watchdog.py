@@ -19,8 +19,10 @@ from coe.serving.watchdog import Watchdog
         pytest.param(1, 1, [(1, 200)], False, id="a first call that compiles"),
         pytest.param(1, 1, [(1, 400)], True, id="a first call that hangs"),
         pytest.param(1, 80, [(1, 0.01), (2, 100)], False, id="a new shape compiles as the warm-up did"),
-        pytest.param(1, 1, [(1, 0.5), (1000, 600)], False, id="a bulk request"),
-        pytest.param(1, 1, [(1, 20), (1, 90), (8, 500)], False, id="a slow CPU"),
+        pytest.param(1, 1, [(1, 0.5), (1000, 290)], False, id="a bulk request"),
+        pytest.param(1, 1, [(1, 0.5), (10**6, 301)], True, id="a hang on the largest input so far"),
+        pytest.param(1, 1, [(1000, 0.05), (1, 0.05), (1000, 31)], True, id="a hang on a long text after a short one"),
+        pytest.param(1, 1, [(1, 20), (1, 190), (8, 370)], False, id="a slow CPU"),
     ],
 )
 def test_only_a_call_far_beyond_the_slo_and_the_usual_time_is_hung(slo_s, load_s, calls, is_hung):

@@ -1,0 +1,113 @@
+"""Overdue calls: an input that hangs a model costs others little, and a replica's own fault costs no answer."""
+
+import asyncio
+import itertools
+
+import pytest
+
+from coe.router.suspects import MEMORY_S
+from coe.simulator.virtual_clock import run_virtually
+from coe.types import Cascade, Tier
+from tests.support.core_case import Service, placement, running
+
+SLO_S = 0.5
+REPLACED_AFTER_S = 36.0
+ALONE = Cascade(tiers=(Tier(members=("large",)),))
+STUCK = 0
+
+
+def alone(replicas, **options):
+    service = Service(ALONE)
+    large = placement("large").model_copy(update={"replicas": replicas})
+    service.core = service.core_of(ALONE, [large], SLO_S, waits_for_slow_calls=True, **options)
+    return service
+
+
+def hang_on_stuck(service):
+    """Make `large` hang on one row until its replica is replaced, and return the times of the hangs."""
+    hangs_s = []
+
+    async def model(where, batch):
+        if STUCK in batch:
+            hangs_s.append(asyncio.get_running_loop().time())
+            await asyncio.sleep(REPLACED_AFTER_S)
+            raise ConnectionResetError
+        return service.honest(where, batch)
+
+    service.faults["large"] = model
+    return hangs_s
+
+
+def hang_once(service):
+    delays_s = itertools.chain([60.0], itertools.repeat(0.0))
+    service.faults["large"] = lambda where, batch: service.slow(next(delays_s))(where, batch)
+
+
+def test_a_call_that_its_replica_has_not_started_moves_to_another():
+    service = alone(2, on_overdue=lambda _: False)
+    hang_once(service)
+
+    answers = service.ask([0, 1, 2])
+
+    assert [answer.done_s for answer in answers] == pytest.approx([SLO_S] * 3, abs=0.01)
+    assert service.batches == [("large", 3)] * 2
+
+
+def test_the_items_of_a_started_call_go_alone_if_half_of_the_replicas_stay_free():
+    service = alone(4)
+    hang_once(service)
+
+    answers = service.ask([0, 1, 2])
+
+    assert [answer.status for answer in answers] == ["ok"] * 3
+    assert max(answer.done_s for answer in answers) < SLO_S + 0.02
+    assert service.batches == [("large", 3), *[("large", 1)] * 3]
+
+
+@pytest.mark.parametrize(("replicas", "at_once"), [(1, 1), (2, 1), (3, 1), (4, 2), (16, 2)])
+def test_a_retried_input_hangs_two_replicas_and_its_neighbors_are_answered(replicas, at_once):
+    service = alone(replicas, bars_items=True)
+    hangs_s = hang_on_stuck(service)
+
+    async def talk():
+        async with running(service.core):
+            for _ in range(30):
+                await service.asked([1, STUCK, 2])
+                await service.asked([3])
+                await asyncio.sleep(4)
+
+            answers = await service.asked([1, STUCK, 2])
+            assert [answer.cause for answer in answers] == ["", "model_hung:large", ""]
+            assert len(hangs_s) == 2
+            assert (hangs_s[1] - hangs_s[0] < REPLACED_AFTER_S) == (at_once == 2)
+
+            await asyncio.sleep(MEMORY_S)
+            await service.asked([STUCK])
+            assert len(hangs_s) == 3
+
+    run_virtually(talk())
+
+
+def test_without_restarts_no_item_is_barred():
+    service = alone(1)
+    hangs_s = hang_on_stuck(service)
+
+    async def talk():
+        async with running(service.core):
+            for _ in range(4):
+                await service.asked([STUCK])
+                await asyncio.sleep(2 * REPLACED_AFTER_S)
+
+    run_virtually(talk())
+    assert len(hangs_s) == 4
+
+
+def test_a_voter_does_not_retry_a_suspect_and_its_query_escalates():
+    cascade = Cascade(tiers=(Tier(members=("small",), rule="margin", threshold=0.01), Tier(members=("large",))))
+    service = Service(cascade)
+    service.faults["small"] = service.slow(60.0)
+
+    (answer,) = service.ask([0])
+
+    assert answer.tier == 1
+    assert service.batches == [("small", 1), ("large", 1)]
