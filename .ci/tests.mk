@@ -1,6 +1,6 @@
 # The tests beyond `make test`, and their environments. CONTRIBUTING.md explains the tiers.
 
-.PHONY: test-slow test-deferred test-long test-smoke test-all test-journeys test-upgrade test-faults test-life test-mutants test-gpu test-kubernetes test-focus test-timm test-rays test-newest newest coverage
+.PHONY: test-slow test-deferred test-long test-smoke test-all test-journeys test-upgrade test-faults test-life test-mutants test-gpu test-kubernetes test-focus test-timm test-rays test-fresh test-newest newest coverage
 
 # QUICK=1 leaves out the tests of tests/deferred.txt.
 test-slow: setup test-smoke test-timm
@@ -110,6 +110,12 @@ test-public-%: setup .venv/ray-%/installed
 .venv/ray-%/installed: | setup
 	@$(INSTALL) --python $(BIN)/python --no-deps --target $(@D) ray==$* $(if $(filter 2.55.%,$*),protobuf==6.33.6)
 	@touch $@
+
+# An installation without our pins, made anew each time, must plan the same price and print no warning.
+test-fresh: setup
+	@rm -rf .venv/fresh && $(PYTHON) -m venv --without-pip .venv/fresh
+	@$(INSTALL) --python .venv/fresh/bin/python --compile-bytecode --reinstall-package coe .
+	$(BIN)/python .ci/fresh_install .venv/fresh/bin/python
 
 # The Ray tests, with the newest versions that pyproject.toml allows; `make newest` updates the pins. This environment has no torch.
 LEFT_OUT = %/test_digits_example.py $(if $(LONG),,%/test_autoscaler.py)

@@ -70,6 +70,7 @@ NOTE_CODES: dict[NoteCode, str] = {
     "image_memory": "Decoding images may exhaust a node's memory.",
     "serial_image_decoding": "Large images are decoded one at a time.",
     "extra_routers_are_cheaper": "With tokens in `service.access`, the SLO takes fewer nodes.",
+    "slower_http_path": "The installed Ray or uvicorn makes routers slower, which raises the cost.",
     "no_latency_margin": "The SLO leaves no room for noise in the measured times.",
     "slow_replicas": "The SLO holds only because slow replicas get little traffic.",
     "needs_load_balancer": "One node's proxy cannot carry the load.",

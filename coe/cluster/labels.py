@@ -33,12 +33,14 @@ SERVERS_FOLDER = "/home/ray/servers"
 
 MAX_MESSAGE_BYTES = 512 * 2**20
 
+PACKING_ENV = "RAY_SERVE_USE_PACK_SCHEDULING_STRATEGY"
+
 SERVE_ENV = {
     "RAY_SERVE_THROUGHPUT_OPTIMIZED": "1",
     "RAY_SERVE_ENABLE_HA_PROXY": "1",
     "RAY_SERVE_REPLICA_GRPC_MAX_MESSAGE_LENGTH": str(MAX_MESSAGE_BYTES),
     # replicas that share an accelerator in the plan must share one in the cluster; spread out they need more nodes
-    "RAY_SERVE_USE_PACK_SCHEDULING_STRATEGY": "1",
+    PACKING_ENV: "1",
     # a request whose router dies is sent to another one: predictions may be repeated, which Serve cannot know by itself
     "RAY_SERVE_HAPROXY_RETRY_ON": "conn-failure empty-response",
     # the proxy has only so many connections, and would leave one to a silent client for an hour
@@ -77,7 +79,7 @@ def accelerator_resource(accelerator: str) -> str:
 
 def _in_ray(accelerator: str) -> str:
     """Ray's name where it has one: its libraries ask for no other."""
-    return ray_type(accelerator) or accelerator
+    return ray_type(accelerator) or accelerator.replace("+", ".")
 
 
 def node_cpus(offer: Offer) -> int:

@@ -2,7 +2,7 @@
 
 from __future__ import annotations
 
-from collections.abc import Callable, Iterator
+from collections.abc import Callable, Iterable, Iterator
 
 from coe.cluster.autoscaler import NO_AUTOSCALER
 from coe.cluster.gpu_nodes import start_commands
@@ -45,11 +45,19 @@ def check_nodes(matching: Matching, notify: Callable[[str], None], *, waits: boo
         notify(note)
 
 
+def shared_gpu_notes(nodes: Iterable[Node]) -> Iterator[str]:
+    """Yield a sentence if some nodes are not used because others have their GPUs."""
+    if sharing := [node for node in nodes if node.shares_gpu]:
+        addresses = ", ".join(dict.fromkeys(node.address for node in sharing))
+        yield f"Time-sliced nodes share a GPU, so only one of them counts. Not used: {len(sharing)} at {addresses}."
+
+
 def assumptions(matching: Matching) -> Iterator[str]:
     """Yield sentences on autoscaling, on the prices of nodes without the label, and on a head that is not billed."""
     if any(HERE in (offer.node_type, offer.part_of) for offer in matching.plan.offers):
         return  # the price is that of this machine, however Ray divides it
     yield from _autoscaling_notes(matching)
+    yield from shared_gpu_notes(matching.all_nodes)
     yield from memory_warnings(matching)
     yield from _size_notes(matching)
     yield from _other_gpu_warnings(matching)

@@ -7,8 +7,8 @@ instance types is not used, since its price would be a guess. `coe.cluster.node_
 
 from __future__ import annotations
 
-from collections.abc import Callable, Iterable, Mapping, Sequence
-from dataclasses import dataclass
+from collections.abc import Callable, Collection, Iterable, Mapping, Sequence
+from dataclasses import dataclass, replace
 from typing import Any, Protocol
 
 from coe.cluster.autoscaler import selected_values
@@ -65,6 +65,8 @@ class Node:
     """The CPUs that other applications have reserved."""
     reported_gpu: str = ""
     """The GPU model that its driver reports, if `coe.serving.inventory` has asked."""
+    shares_gpu: bool = False
+    """Whether another node has reported one of its GPUs, as under time slicing. Only that node is used and billed."""
 
     @property
     def node_type(self) -> str:
@@ -132,6 +134,18 @@ def living(nodes: Iterable[Mapping[str, Any]]) -> tuple[Node, ...]:
     )
 
 
+def with_shared_gpus_marked(nodes: Sequence[Node], uuids: Mapping[str, Collection[str]]) -> tuple[Node, ...]:
+    """Mark all but one of the nodes that have the same GPU, given the UUIDs of each node's GPUs by its ID."""
+    taken: set[str] = set()
+    sharing = set()
+    for node in sorted(nodes, key=lambda node: (not node.is_head, -node.gpus, node.id)):
+        if taken.isdisjoint(uuids.get(node.id, ())):
+            taken.update(uuids.get(node.id, ()))
+        else:
+            sharing.add(node.id)
+    return tuple(replace(node, shares_gpu=True) if node.id in sharing else node for node in nodes)
+
+
 def is_selected(labels: Mapping[str, str], selector: Mapping[str, str]) -> bool:
     """Return whether labels satisfy a selector, whose values are ``a``, ``!a``, ``in(a,b)`` or ``!in(a,b)``."""
 
@@ -171,6 +185,9 @@ def _best_offers(
     node: Node, offers: Sequence[Offer], router_type: str, by_size: Sequence[_Preference] = ()
 ) -> list[Offer]:
     """Return the offers that can host a node, narrowed by each preference that any of them satisfies."""
+    if node.shares_gpu:
+        return []
+
     if node.node_type:
         candidates = [offer for offer in offers if node.node_type in (offer.machine_type, offer.node_type)]
     else:
@@ -237,6 +254,9 @@ def declared_size(node: Node, offer: Offer) -> tuple[int, int]:
 
 def relative_size(node: Node, offer: Offer) -> float:
     """Return a node's price as a multiple of an offer's, which is on the same instance type."""
+    if node.shares_gpu:
+        return 0.0
+
     size = declared_size(node, offer)
     if size == _size(offer):
         return 1.0
@@ -368,7 +388,9 @@ class Matching:
 
     def _lookalikes(self, node_type: str, offers: Sequence[Offer]) -> list[Node]:
         """Return the nodes that match no offer, but would have a node type if only Ray's label counted."""
-        unmatched = (node for node in self.all_nodes if node.gpu_model and not self.possible_offers[node.id])
+        unmatched = (
+            node for node in self.all_nodes if node.gpu_model and not (self.possible_offers[node.id] or node.shares_gpu)
+        )
         planned = self.plan.offer(node_type)
         return [node for node in unmatched if possible_offers(_without_gpu_model(node), offers) == [planned]]
 

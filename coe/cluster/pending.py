@@ -3,6 +3,7 @@
 from __future__ import annotations
 
 from collections.abc import Mapping
+from types import MappingProxyType
 from typing import Any, NamedTuple
 
 from coe.cluster.autoscaler import NO_AUTOSCALER, AutoscalerState
@@ -23,12 +24,16 @@ class DeploymentState(NamedTuple):
         nodes: The IDs of the nodes that hold its replicas, including starting and stopping ones.
         pending: The IDs of the replicas that have no node yet.
         placed: The number of replicas that have a node and will stay on it.
+        replica_nodes: The node of each of these.
+        resources: The CPUs and GPUs that one replica reserves.
     """
 
     selector: Mapping[str, str]
     nodes: frozenset[str] = frozenset()
     pending: frozenset[str] = frozenset()
     placed: int = 0
+    replica_nodes: tuple[str, ...] = ()
+    resources: Mapping[str, float] = MappingProxyType({})
 
 
 def deployment_states(application: Mapping[str, Any]) -> dict[str, DeploymentState]:
@@ -37,13 +42,14 @@ def deployment_states(application: Mapping[str, Any]) -> dict[str, DeploymentSta
     for name, deployment in application.get("deployments", {}).items():
         options = deployment["deployment_config"].get("ray_actor_options") or {}
         replicas = deployment["replicas"]
+        staying = [r for r in replicas if r.get("node_id") and r["state"] not in ("STOPPING", "PENDING_MIGRATION")]
         states[name] = DeploymentState(
             selector=options.get("label_selector") or {},
             nodes=frozenset(replica["node_id"] for replica in replicas if replica.get("node_id")),
             pending=frozenset(r["replica_id"] for r in replicas if r["state"] == "STARTING" and not r.get("node_id")),
-            placed=sum(
-                bool(r.get("node_id")) and r["state"] not in ("STOPPING", "PENDING_MIGRATION") for r in replicas
-            ),
+            placed=len(staying),
+            replica_nodes=tuple(replica["node_id"] for replica in staying),
+            resources={"CPU": options.get("num_cpus") or 0.0, "GPU": options.get("num_gpus") or 0.0},
         )
     return states
 

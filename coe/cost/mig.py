@@ -7,13 +7,18 @@ import re
 from coe.cost import accelerators
 from coe.cost.gpu_table import USUAL_MIG_SLICES
 
-_PROFILE = re.compile(r"(?<![a-z0-9.])(?:(?P<compute>\d)c\.)?(?P<slices>\d)g\.\d+gb\b", re.IGNORECASE)
+_PROFILE = re.compile(
+    r"(?<![a-z0-9.])(?:(?P<compute>\d)c\.)?(?P<slices>\d)g\.\d+gb(?:[-+.](?:me|gfx)(?:\.all)?)?\b", re.IGNORECASE
+)
 
 
 def mig_profile(accelerator: str) -> str | None:
-    """Return the MIG profile in an accelerator's name, such as ``3g.20gb``, or None for a whole GPU."""
+    """Return the MIG profile in an accelerator's name, such as ``3g.20gb``, or None for a whole GPU.
+
+    As in NVIDIA's device plugin, ``1g.10gb+me`` becomes ``1g.10gb.me``, since labels cannot have a plus sign.
+    """
     match = _PROFILE.search(accelerator)
-    return None if match is None else match[0].lower()
+    return None if match is None else match[0].lower().replace("+", ".")
 
 
 def whole_gpu(accelerator: str) -> accelerators.Accelerator | None:

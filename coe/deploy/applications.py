@@ -8,6 +8,7 @@ deploys. Serve then also restarts only those replicas whose own version has chan
 from __future__ import annotations
 
 import logging
+import os
 from collections.abc import Iterator, Mapping
 from contextlib import contextmanager
 from dataclasses import dataclass, replace
@@ -22,6 +23,7 @@ from ray.serve.deployment import Deployment
 from ray.serve.schema import ApplicationStatus, ServeApplicationSchema, ServeDeploySchema
 
 from coe.cluster.deployment_names import planned_name
+from coe.cluster.labels import PACKING_ENV
 from coe.cluster.serve_state import config_entries as config_entries
 from coe.cluster.serve_state import deployment_details
 from coe.cluster.serve_state import serve_details as serve_details
@@ -30,7 +32,7 @@ from coe.cluster.versions import RELEASE_ENV as RELEASE_ENV
 from coe.deploy.proxy_health import recover_from_failed_start
 from coe.serving.scaling_policy import ROUTER
 from coe.utils import private_api
-from coe.utils.capabilities import require_working_serve, uses_private_apis
+from coe.utils.capabilities import CONTROLLER_OPTIONS, require_working_serve, uses_private_apis
 from coe.utils.private_api import BuiltApplication, running_deployment, serve_controller
 
 GATEWAY = "gateway"
@@ -141,12 +143,19 @@ def start_serve(config: Mapping[str, Any]) -> None:
     """
     require_working_serve()
     checked = ServeDeploySchema.model_validate(config)
+
+    # By default, Serve spreads replicas over all nodes that fit, and each of them would be billed.
+    options: dict[str, Any] = {}
+    if PACKING_ENV not in os.environ and CONTROLLER_OPTIONS.is_available:
+        options["controller_options"] = {"runtime_env": {"env_vars": {PACKING_ENV: "1"}}}
+
     with quiet():
         try:
             serve.start(
                 http_options=HTTPOptions(**checked.http_options.model_dump()),
                 grpc_options=gRPCOptions(**checked.grpc_options.model_dump()),
                 proxy_location=checked.proxy_location,
+                **options,
             )
         except (TimeoutError, RayActorError, RayTaskError) as error:
             recover_from_failed_start(error)

@@ -83,7 +83,7 @@ def replace_cascade(cascade: BuiltApplication, prefix: str, command: str, notify
     """Update a running application's cascade, and leave the user's deployments as they are."""
     name = cascade.name
     if not uses_private_apis():
-        remedy = f"deploy the whole application, or {private_api_remedy('ray')}"
+        remedy = f"deploy the whole application, or {private_api_remedy()}"
         raise Unavailable(f"Ray Serve has no public API that replaces only the cascade inside {name}; {remedy}")
 
     _update_cascade(cascade, prefix, command, notify)

@@ -43,6 +43,7 @@ from coe.deploy.package_reuse import package_digests
 from coe.deploy.wheel import WHEEL, write_wheel
 from coe.errors import InvalidInput, Problem
 from coe.members.code import check_unchanged
+from coe.router.admission import proxy_timeout_s
 from coe.router.audits import AuditSampler
 from coe.serving.http.v2.messages import SERVICER
 from coe.serving.readiness import ReadinessRule
@@ -109,7 +110,7 @@ def serve_config(
         check_guarded(access or Access(), "service.host", f"{host} is reachable from other hosts")
     if grpc_port is not None:
         check_guarded(access or Access(), "service.grpc_port", "Ray Serve listens for gRPC on all interfaces")
-    timeout_s = max(10.0, 10 * plan.workload.latency_s)
+    timeout_s = proxy_timeout_s(plan.workload.latency_s)
     for placement in plan.placements:
         if placement.api is not None:
             plan.api(placement.api)  # refuses a call that could not be billed

@@ -265,15 +265,11 @@ def _findings_here(versions: dict[str, str]) -> list[Finding]:
 
 
 def _untested_versions(where: str, versions: Mapping[str, str]) -> Iterator[Finding]:
-    """Yield a finding for each package whose private APIs `coe` uses, if its version is outside the tested range."""
-    for package in capabilities.TESTED_VERSIONS:
-        version = versions.get(package, "missing")
-        if version == "missing" or capabilities.is_tested(package, version):
-            continue
-
-        loss = capabilities.PUBLIC_API_LOSSES[package]
-        text = f"{package} {version} on {where} is untested, so coe uses public APIs: {loss}"
-        yield Finding(level="hint", text=text, remedy=capabilities.private_api_remedy(package))
+    """Yield a finding if Ray's version is outside the range whose private APIs are tested."""
+    version = versions.get("ray", "missing")
+    if version != "missing" and not capabilities.is_tested(version):
+        text = f"ray {version} on {where} is untested, so coe uses public APIs: {capabilities.PUBLIC_API_LOSS}"
+        yield Finding(level="hint", text=text, remedy=capabilities.private_api_remedy())
 
 
 def _protobuf_conflict(where: str, versions: Mapping[str, str]) -> Iterator[Finding]:
@@ -463,11 +459,10 @@ def _findings_there(nodes: tuple[NodeReport, ...], here: dict[str, str], *, is_s
 
 def _untested_on_nodes(nodes: tuple[NodeReport, ...], here: Mapping[str, str]) -> Iterator[Finding]:
     """Yield a finding for each untested version on the nodes, except those already reported for this machine."""
-    for package in capabilities.TESTED_VERSIONS:
-        versions = {node.versions[package] for node in nodes if package in node.versions}
-        for version in sorted(versions - {here.get(package)}):
-            affected = [node for node in nodes if node.versions.get(package) == version]
-            yield from _untested_versions(_which(affected), {package: version})
+    versions = {node.versions["ray"] for node in nodes if "ray" in node.versions}
+    for version in sorted(versions - {here.get("ray")}):
+        affected = [node for node in nodes if node.versions.get("ray") == version]
+        yield from _untested_versions(_which(affected), {"ray": version})
 
 
 def _gpu_findings(where: str, gpus: tuple[GpuReport, ...]) -> list[Finding]:

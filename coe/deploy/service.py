@@ -19,6 +19,7 @@ import ray
 
 from coe.cluster.autoscaler import read_autoscaler
 from coe.cluster.labels import NODE_TYPE_LABEL
+from coe.cluster.node_notes import shared_gpu_notes
 from coe.cluster.node_types import declared_offers, machine_in_label, offers_by_label
 from coe.cluster.nodes import HEAD as HEAD
 from coe.cluster.nodes import Matching, Node, living, possible_offers, relative_size
@@ -70,6 +71,10 @@ def offers_of_cluster(
         labels = {machine_in_label(entry["Labels"].get(NODE_TYPE_LABEL, ""), known) for entry in ray.nodes()}
         nodes = [_with_label(node, machine_in_label(node.node_type, known)) for node in read_nodes()]
         can_grow = autoscales and read_autoscaler() is not None
+
+    for note in shared_gpu_notes(nodes):
+        log.warning("%s", note)
+    nodes = [node for node in nodes if not node.shares_gpu]
 
     labeled = [offer for offer in price_list().offers if offer.node_type in labels]
     by_name = {offer.node_type: offer for offer in reversed([*named, *labeled])}

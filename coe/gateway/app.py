@@ -23,8 +23,8 @@ from coe.gateway.gateway import Gateway
 from coe.gateway.replica_discovery import Following
 from coe.servers.replica import ServerDeployment, bound, keeper
 from coe.web.open_files import proxy_connections
+from coe.web.protocol_probe import tune_web_server
 from coe.web.serve_bypass import ServeBypass, ServeProtocol
-from coe.web.web_server import tune_web_server
 
 log = logging.getLogger("coe.gateway")
 

@@ -5,20 +5,13 @@ Without such limits the process would run out of open files: clients would hear 
 
 from __future__ import annotations
 
-import asyncio
 import logging
 import math
-from collections.abc import Callable
-from typing import ClassVar
-
-import orjson
 
 from coe.gateway.access.clients import Refused
 from coe.gateway.config import GatewayConfig
 from coe.web.clock import now_s
-from coe.web.error_responses import openai_error
 from coe.web.open_files import PROXY_ENV, allow_open_files
-from coe.web.web_server import BODY_S, BufferedProtocol
 
 log = logging.getLogger("coe.gateway")
 
@@ -29,8 +22,6 @@ SPARE, MIN_SPARE = 0.05, 100
 RECENT_S = 600.0
 """Seconds for which the operator is told of a refusal."""
 FULL, CODE = "the gateway is overloaded; try again", "overloaded"
-LINGER_S = 1.0
-"""Seconds that a refused connection stays open. Closed with a request unread, it would be reset, and the refusal lost."""
 
 
 def most_requests(config: GatewayConfig, open_files: int) -> int:
@@ -91,23 +82,3 @@ class Capacity:
         if now_s() - self._refused_s > RECENT_S:
             return ""
         return f"Requests were rejected with 503: each process handles at most {self.most:,} concurrent requests. {self._remedy}"
-
-
-class LimitedProtocol(BufferedProtocol):
-    """The web server's protocol for a gateway without a proxy: it refuses connections beyond a limit, and closes silent ones."""
-
-    takes: ClassVar[Callable[[int], bool]]
-
-    def connection_made(self, transport: asyncio.Transport) -> None:  # type: ignore[override]
-        """asyncio: a client has connected."""
-        if LimitedProtocol.takes(len(self.connections) + 1):
-            super().connection_made(transport)
-            self.timeout_keep_alive_task = self.loop.call_later(BODY_S, self.timeout_keep_alive_handler)
-            return
-        body = orjson.dumps(openai_error(FULL, 503, code=CODE))
-        transport.set_protocol(asyncio.Protocol())  # which drops what it reads
-        transport.write(
-            b"HTTP/1.1 503 Service Unavailable\r\nretry-after: 1\r\nconnection: close\r\n"
-            b"content-type: application/json\r\ncontent-length: %d\r\n\r\n%b" % (len(body), body)
-        )
-        self.loop.call_later(LINGER_S, transport.close)

@@ -17,11 +17,11 @@ from typing import NoReturn
 import uvicorn
 
 from coe.errors import InvalidInput, Problem, Unavailable
-from coe.gateway.capacity import LimitedProtocol
 from coe.gateway.config import GatewayConfig
+from coe.gateway.connections import server_config
 from coe.gateway.gateway import Gateway
 from coe.types.access import address
-from coe.web.web_server import tune_web_server
+from coe.web.web_server import tune_process
 
 log = logging.getLogger("coe.gateway")
 
@@ -70,12 +70,13 @@ def _one_each(listener: socket.socket, processes: int) -> list[socket.socket]:
 def _serve(
     read: Callable[[], GatewayConfig], listener: socket.socket, ready: Callable[[], None] = lambda: None
 ) -> None:
-    tune_web_server(LimitedProtocol)
+    tune_process()
     gateway = Gateway(read())
     service = gateway.service
-    LimitedProtocol.takes = service.capacity.takes
     signal.signal(signal.SIGHUP, lambda *_: service.loop.call_soon_threadsafe(service.reconfigure, read))
-    settings = uvicorn.Config(gateway, log_level="warning", access_log=False, timeout_graceful_shutdown=SHUTDOWN_S)
+    settings = server_config(
+        gateway, service.capacity.takes, log_level="warning", access_log=False, timeout_graceful_shutdown=SHUTDOWN_S
+    )
     ready()
     uvicorn.Server(settings).run(sockets=[listener])
 

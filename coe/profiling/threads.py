@@ -11,7 +11,8 @@ from numpy.typing import NDArray
 from coe.cost.capacity import MAX_MODEL_THREADS, WIDE_SHARES
 from coe.cost.estimate import GIVEN_MACHINE, CoreTimes
 from coe.members.base import as_inputs, make_runner
-from coe.members.devices.assignment import Device, placed_on, usable_cores
+from coe.members.devices.assignment import Device, placed_on
+from coe.members.devices.container_limits import usable_cores
 from coe.profiling.timing_sample import representative
 from coe.types import FrozenModel, Member, Pool
 from coe.types.base import Positive, PositiveCount

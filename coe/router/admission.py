@@ -24,6 +24,9 @@ STANDING_INTERVALS = 2
 """A single burst makes the queue grow in one interval, so only the second shows an overload."""
 MAX_WAIT_INTERVALS = 5
 REQUEST_INTERVALS = 10
+MAX_BULK_S = 600.0
+"""The time after which the queued items of a bulk request are given up."""
+PROXY_REQUEST_FACTOR = 5
 QUIET_INTERVALS = 3
 """An episode ends after so many intervals without an excess. A mild overload often has one or two."""
 MAX_SHEDDING_INTERVALS = 200
@@ -87,8 +90,13 @@ def max_wait_s(slo_s: float) -> float:
 
 
 def max_request_s(slo_s: float) -> float:
-    """Return the time after which Ray Serve's proxy ends a request."""
+    """Return the longest time that a query waits for one call, or that a request's images may take to decode."""
     return REQUEST_INTERVALS * interval_s(slo_s)
+
+
+def proxy_timeout_s(slo_s: float) -> float:
+    """Return the timeout of Ray Serve's proxy. It is only a backstop, since the router ends every request earlier."""
+    return MAX_BULK_S + max(MAX_BULK_S, PROXY_REQUEST_FACTOR * max_request_s(slo_s))
 
 
 # --- The limit --------------------------------------------------------------------------------------------------------

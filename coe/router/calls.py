@@ -50,7 +50,7 @@ SLOW_CALL_MARGIN = 0.1
 SLOW_FACTOR = 1.5
 """The multiple of its planned time from which a batch is evidence of a slow model."""
 LARGE_CALL_SLOS = 4
-"""The multiple of the SLO for which a call with large items may explain the timeouts of other calls."""
+"""The multiple of the SLO for which a call with large items, or a slow model, may explain overdue calls."""
 START_NOTICE_S = 0.3
 """The time within which a router learns that a replica has started a call."""
 
@@ -393,8 +393,12 @@ class TierCaller:
         """Return whether an overdue call may be stuck on its own items. No item occupies a hosted model."""
         assert call.task is not None
         may_have_started = self._context.on_overdue(call.task)
-        is_too_early = self._context.clock() - call.start_s < START_NOTICE_S
-        return call.placement.api is None and (may_have_started or is_too_early)
+        open_s = self._context.clock() - call.start_s
+
+        is_slow_for_all = self._diagnosis.models[call.attempt.member].is_slow
+        if call.placement.api is not None or (is_slow_for_all and open_s < LARGE_CALL_SLOS * self._slo_s):
+            return False
+        return may_have_started or open_s < START_NOTICE_S
 
     def _suspect_items(self, call: _Call) -> None:
         attempt = call.attempt

@@ -42,6 +42,7 @@ from coe.router.context import RouterContext
 from coe.router.diagnosis import Diagnosis
 from coe.router.outages import OutageDetector
 from coe.router.queries import (
+    CLIENT_IS_GONE,
     Answers,
     AnswersCallback,
     Item,
@@ -55,7 +56,16 @@ from coe.router.sample_answers import SampleAnswers
 from coe.router.shadow import ShadowMode
 from coe.router.tier import TierQueue
 from coe.types import ABSTAINED, MISSING_VOTE, Cascade, Placement
-from coe.types.causes import CLIENT_TIMEOUT, LATE, MODEL_FAILED, MODEL_HUNG, MODEL_MISSING, QUEUE_FULL, Cause
+from coe.types.causes import (
+    CLIENT_GONE,
+    CLIENT_TIMEOUT,
+    LATE,
+    MODEL_FAILED,
+    MODEL_HUNG,
+    MODEL_MISSING,
+    QUEUE_FULL,
+    Cause,
+)
 from coe.types.records import Answer, BatchRun
 from coe.types.tables import Decision
 
@@ -149,20 +159,24 @@ class RouterCore:
         """Add the items to the first tier's queue and return their queries, or raise `Overloaded`."""
         demand = self._context.demand
         if self._context.cold_tiers is not None and (cold_start := self._start_if_cold(0, len(items))):
-            self._record_rejections(items, cold_start)
+            self.record_rejections(items, cold_start)
             raise cold_start
 
         now_s = self._context.clock()
         deadline_s = now_s + timeout_s
         create_future = self._loop.create_future
-        queries = [Query(query_id, item, now_s, now_s, create_future(), deadline_s) for query_id, item in items.items()]
+        is_gone = CLIENT_IS_GONE.get()
+        queries = [
+            Query(query_id, item, now_s, now_s, create_future(), deadline_s, client_is_gone=is_gone)
+            for query_id, item in items.items()
+        ]
 
         self._measure(queries)
         skipping = self._texts_for_last_tier(queries)
         entering = [query for query in queries if query not in skipping] if skipping else queries
         if rejected := self.tiers[0].offer(entering):
             rejection = self._rejection(0, rejected[0])
-            self._record_rejections(items, rejection)
+            self.record_rejections(items, rejection)
             if demand is not None:
                 demand.on_rejection(len(items))
             raise rejection
@@ -234,7 +248,8 @@ class RouterCore:
             self._context.demand.on_cold_tier(tier, queries)
         return cold_tiers.start_from(tier, member)
 
-    def _record_rejections(self, query_ids: Collection[str], error: Overloaded) -> None:
+    def record_rejections(self, query_ids: Collection[str], error: Overloaded) -> None:
+        """Write queries to the ledger that were rejected before they joined a queue."""
         now_s = self._context.clock()
         for query_id in query_ids:
             self._context.record(
@@ -407,6 +422,9 @@ class RouterCore:
     def on_deadline(self, tier: int, query: Query) -> None:
         """Finish a query whose deadline passed while it was queued."""
         cause = self.diagnosis.of_delay(tier, self._context.clock())
+        if query.is_abandoned and cause.kind == QUEUE_FULL:
+            cause = Cause(CLIENT_GONE)
+
         is_hasty = query.deadline_s - query.arrival_s < self._context.latency_s and not self.tiers[tier].intake.deferred
         self._fall_back(query, Cause(CLIENT_TIMEOUT) if is_hasty and cause.kind == QUEUE_FULL else cause)
 
@@ -437,6 +455,11 @@ class RouterCore:
             self._end_without_answer(query, "failed", Unanswered(query.query_id, self._cause_of_loss(query)))
             return
 
+        # Its calls are billed, but an answer that nobody gets is lost.
+        if query.is_abandoned:
+            self._end_without_answer(query, "failed", Unanswered(query.query_id, CLIENT_GONE))
+            return
+
         if answer is query.fallback:
             answer = answer._replace(done_s=self._context.clock(), degraded=True, status="fallback", without="")
             query.deciding_votes = query.fallback_votes
@@ -448,7 +471,6 @@ class RouterCore:
             if cause.kind != QUEUE_FULL:  # Some wait is part of every plan.
                 answer = answer._replace(cause=LATE + cause.code)
 
-        # A query is recorded and billed even if its client has disconnected.
         self._context.record(answer)
         if self._context.listener is not None:
             self._context.listener.on_finish(query, answer)

@@ -244,7 +244,8 @@ class FairQueue:
         while flow.waiting:
             query = flow.waiting[0]
             would_time_out = query.decoding_s > flow.max_decoding_s and self._work.is_large_image(query)
-            if not (would_time_out or query.result.done() or self._work.latest_start_s(query) <= now_s):
+            is_unwanted = query.result.done() or query.client_is_gone()
+            if not (would_time_out or is_unwanted or self._work.latest_start_s(query) <= now_s):
                 break
             expired.append(self._pop_from(flow))
         return expired

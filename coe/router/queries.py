@@ -6,6 +6,7 @@ import asyncio
 import math
 from collections import Counter, deque
 from collections.abc import Awaitable, Callable, Mapping, Sequence
+from contextvars import ContextVar
 from dataclasses import dataclass, field
 from typing import NamedTuple
 
@@ -36,6 +37,10 @@ def holds_files(items: Item | Batch) -> bool:
 
 
 # --- Errors -----------------------------------------------------------------------------------------------------------
+
+
+CLIENT_IS_GONE: ContextVar[Callable[[], bool]] = ContextVar("client_is_gone", default=bool)
+"""Returns whether the connection of the current request has closed."""
 
 
 class Overloaded(Exception):
@@ -264,6 +269,8 @@ class Query:
     result: asyncio.Future[Answer]
     deadline_s: float = math.inf
     """When the client stops waiting."""
+    client_is_gone: Callable[[], bool] = bool
+    """Returns whether its connection has closed."""
     fallback: Answer | None = None
     """The answer of the latest tier that escalated the query. It is used if no later tier answers."""
     fallback_votes: VoteRow | None = None
@@ -307,6 +314,11 @@ class Query:
     """Whether the latest tier might have accepted it with the missing vote."""
     is_test: bool = False
     """Whether it is one of `LoadTestItems`."""
+
+    @property
+    def is_abandoned(self) -> bool:
+        """Whether nobody would get its answer."""
+        return self.result.cancelled() or self.client_is_gone()
 
 
 def work_of(queries: Sequence[Query], placement: Placement) -> list[float]:

@@ -14,7 +14,7 @@ from collections.abc import Sequence
 from operator import attrgetter
 
 from coe.errors import Problem
-from coe.router.admission import max_request_s
+from coe.router.admission import MAX_BULK_S, max_request_s
 from coe.router.capacity import TierCapacity
 from coe.router.context import RouterContext
 from coe.router.queries import Query, TooMuchWork
@@ -148,7 +148,7 @@ class WorkEstimate:
     def latest_start_s(self, query: Query) -> float:
         """Return the time from which a query can no longer be answered before its client stops waiting."""
         if not self.is_large_image(query):
-            return query.deadline_s
+            return min(query.deadline_s, query.arrival_s + MAX_BULK_S)
         return min(query.deadline_s, query.arrival_s + self._max_request_s) - query.decoding_s
 
     # --- Batches ------------------------------------------------------------------------------------------------------

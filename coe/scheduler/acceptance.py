@@ -22,6 +22,7 @@ from itertools import count
 import numpy as np
 
 from coe.cascade.evaluate import Routing, route
+from coe.errors import Infeasible
 from coe.planner.candidates import Acceptance, PlacedCandidate, PlanningInputs
 from coe.planner.check import latency_faults
 from coe.planner.pins import Pins
@@ -34,6 +35,8 @@ from coe.simulator.figures import placements_of
 from coe.simulator.network import Z99, Network, QueryLoad, as_called, items_of, network_of, profile_of
 from coe.simulator.pooling import MAX_QUERIES, MAX_RUNS, pooled_latency_s
 from coe.types import FloatArray, IntArray, Placement, Plan, Tier
+from coe.types.base import significant
+from coe.types.load_limits import MAX_NODES
 from coe.types.tables import PredictionTable
 
 Slowdowns = Mapping[str, float]
@@ -58,7 +61,8 @@ class Judge:
         has_rejected_late: Whether a placement was rejected for its `late_deployments`, without a simulation.
     """
 
-    def __init__(self, inputs: PlanningInputs, *, allows_late: bool = False) -> None:
+    def __init__(self, inputs: PlanningInputs, *, allows_late: bool = False, limits_nodes: bool = False) -> None:
+        self._limits_nodes = limits_nodes
         self._inputs = inputs
         self._allows_late = allows_late
         self.has_rejected_late = False
@@ -74,7 +78,7 @@ class Judge:
         """Return a placement's latency in short runs, with the margin. This ranks it among similar ones."""
         key = _performance_key(placed)
         if key not in self._screened_s:
-            plan = build_plan(placed, self._inputs)
+            plan = self._plan_of(placed)
             self._screened_s[key] = self._short_runs_s(plan, _slowdowns(placed, plan))
         return self._screened_s[key]
 
@@ -82,11 +86,29 @@ class Judge:
         """Return a placement with its `acceptance` if it meets the SLO, and otherwise None."""
         key = _performance_key(placed)
         if key not in self._acceptances:
-            plan = build_plan(placed, self._inputs)
+            plan = self._plan_of(placed)
             self._acceptances[key] = self._acceptance(placed, plan)
 
         acceptance = self._acceptances[key]
         return None if acceptance is None else replace(placed, acceptance=acceptance)
+
+    def _plan_of(self, placed: PlacedCandidate) -> Plan:
+        """Return the plan of a placement. With `limits_nodes`, raise `Infeasible` if no cluster could run it."""
+        plan = build_plan(placed, self._inputs)
+        nodes = sum(planned.count for planned in plan.nodes)
+        if not self._limits_nodes or nodes <= MAX_NODES:
+            return plan
+
+        rate_per_s = plan.workload.rate_per_s
+        conflict = [
+            f"the load of {rate_per_s:,.0f}/s, which takes about {nodes:,} nodes",
+            f"at most {MAX_NODES:,} nodes in a cluster, with which Ray is tested",
+        ]
+        nearest = [
+            f"a `promise.load` below about {significant(rate_per_s * MAX_NODES / nodes, 2)}/s for each cluster",
+            "larger instance types under `machines`",
+        ]
+        raise Infeasible(conflict, nearest)
 
     def _acceptance(self, placed: PlacedCandidate, plan: Plan) -> Acceptance | None:
         late = late_deployments(plan, placed.problem.counted)

@@ -147,7 +147,7 @@ def _with_one_router(fleet: FleetResult, request: PlanRequest, *, frees_gpus: bo
 
 
 def _timely_or_late_fleet(request: PlanRequest, *, frees_gpus: bool) -> FleetResult:
-    judge = Judge(request)
+    judge = Judge(request, limits_nodes=frees_gpus)  # only a baseline may be larger than any cluster
     fleet = _search_with(judge, request, frees_gpus=frees_gpus)
     if fleet.best is not None or not judge.has_rejected_late:
         return fleet

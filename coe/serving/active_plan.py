@@ -45,6 +45,7 @@ from coe.router.queries import (
     LoadTestItems,
     ModelFailed,
     NoReplica,
+    Overloaded,
     Unanswered,
 )
 from coe.router.sample_answers import SampleAnswers, has_free_idle_time
@@ -85,6 +86,7 @@ EXCHANGE_INTERVAL_PER_PEER_S = 0.1
 AUDIT_SETTINGS_INTERVAL_S = 3600.0
 """The time after which the audit settings are recorded again, since older ledger files may have been deleted."""
 
+UNREAD_QUERY = "unread"
 DRAIN_POLL_INTERVAL_S = 0.05
 MAX_ERROR_CHARS = 300
 
@@ -381,6 +383,10 @@ class ActivePlan:
         self._recorder.count_client_requests(len(items), self.router_count)
         if self._inputs is not None:
             self._inputs.offer(items, self._clock())
+
+    def record_rejection(self, error: Overloaded) -> None:
+        """Record a request that was rejected unread, as one query."""
+        self._core.record_rejections([UNREAD_QUERY], error)
 
     def count_queries(self, team: str, queries: int, usd: float | None) -> None:
         """Add queries and their cost to a team's share of the bill."""

@@ -5,16 +5,18 @@ from __future__ import annotations
 import json
 import math
 import time
+from collections.abc import Mapping
 from dataclasses import replace
 from typing import Any
 
 import ray
 
 from coe.cluster.autoscaler import TIMEOUT_S, read_autoscaler
-from coe.cluster.deployment_names import prefix_of, with_prefix
+from coe.cluster.deployment_names import planned_name, prefix_of, with_prefix
 from coe.cluster.nodes import NODE_ID_LABEL, Node, living
-from coe.cluster.pending import deployment_states
+from coe.cluster.pending import DeploymentState, deployment_states
 from coe.cluster.serve_state import application_details
+from coe.router.balancing import ROUTER
 from coe.serving.cluster_snapshot import Checkpoint, ClusterSnapshot, NodeLifetime
 from coe.serving.inventory import with_known_gpus
 from coe.utils import private_api
@@ -66,8 +68,9 @@ class ClusterReader:
         states = deployment_states(applications.pop(self._application, {}))
         deployments = with_prefix(self._prefix, states)
 
-        foreign = [state for name, state in states.items() if prefix_of(name) != self._prefix]
-        foreign += [state for application in applications.values() for state in deployment_states(application).values()]
+        neighbors = [{name: state for name, state in states.items() if prefix_of(name) != self._prefix}]
+        neighbors += map(deployment_states, applications.values())
+        foreign = [state for neighbor in neighbors for state in neighbor.values()]
 
         # Serve lists no deployments while it rebuilds an application from a config, although the replicas run.
         if not deployments and self._latest is not None:
@@ -78,6 +81,7 @@ class ClusterReader:
             nodes=nodes,
             deployments=deployments,
             foreign_nodes=frozenset(node_id for state in foreign for node_id in state.nodes),
+            other_services=tuple(state for neighbor in neighbors for state in _of_cascades(neighbor)),
             busy_nodes=frozenset(entry.node.id for entry in nodes if _is_busy(entry.node, available)),
             is_shared=bool(applications or foreign),
             autoscaler=read_autoscaler(),
@@ -109,8 +113,11 @@ class ClusterReader:
         infos = private_api.internal_kv_get_gcs_client().get_all_node_info(timeout=TIMEOUT_S, state_filter=state)
         lifetimes = [_lifetime(info) for info in infos.values()]
 
-        nodes = with_known_gpus([entry.node for entry in lifetimes])
-        return tuple(NodeLifetime(node, e.start_s, e.end_s) for node, e in zip(nodes, lifetimes, strict=True))
+        # A node that has left shares its GPU with none.
+        groups = [[entry.node for entry in lifetimes if entry.end_s == math.inf]]
+        groups += [[entry.node] for entry in lifetimes if entry.end_s < math.inf]
+        known = {node.id: node for group in groups for node in with_known_gpus(group)}
+        return tuple(entry._replace(node=known[entry.node.id]) for entry in lifetimes)
 
     def _read_free_resources(self) -> dict[str, dict[str, float]]:
         return dict(private_api.available_resources_per_node())
@@ -146,6 +153,13 @@ class PublicClusterReader(ClusterReader):
 
     def _store(self, _namespace: bytes, _key: str, _content: bytes, /) -> None:
         pass
+
+
+def _of_cascades(states: Mapping[str, DeploymentState]) -> list[DeploymentState]:
+    """Return those of an application's deployments that belong to a cascade. Only these have a bill of their own."""
+    prefixes = {prefix_of(name) for name in states if "@" in name}
+    names = [name for name in states if "@" in name or (planned_name(name) == ROUTER and prefix_of(name) in prefixes)]
+    return [states[name] for name in names]
 
 
 def _lifetime(info: Any) -> NodeLifetime:

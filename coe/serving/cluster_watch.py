@@ -8,6 +8,7 @@ import math
 from collections.abc import Callable
 from contextlib import suppress
 
+from coe.cluster.node_use import nodes_paid_by_others
 from coe.cost.fees import deployment_placements
 from coe.serving.cluster_snapshot import Checkpoint, Cluster
 from coe.serving.node_meter import NodeMeter
@@ -101,6 +102,10 @@ class ClusterWatch:
     async def _update(self) -> None:
         snapshot = await asyncio.to_thread(self._cluster.read_snapshot)
         self._recorder.note_sizes([entry.node for entry in snapshot.nodes])
+        live = [entry.node for entry in snapshot.nodes if entry.end_s == math.inf]
+        shared = nodes_paid_by_others(self._plan, snapshot.deployments, snapshot.other_services, live)
+        self._recorder.paid_by_others = shared
+
         self.shortages.update(snapshot, self._clock())
         self.pending.update(snapshot, self._clock(), self.shortages.obtainable)
         self.startups.update(snapshot, self._clock())

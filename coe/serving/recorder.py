@@ -43,6 +43,7 @@ class Recorder:
         bills_nodes: Whether the node time is still this recorder's to bill.
         defers_node_time: Whether flushes leave the node time for later, because a meter may be about to start.
         router_nodes: The nodes that have run a router. Tracked only if routers autoscale or share nodes with models.
+        paid_by_others: The part of the nodes of each type, in nodes, that other services on them pay for.
         node_type_of: The node type of each deployment.
         deployment_replicas: The replicas of each of the user's deployments, by its name among the plan's APIs. One that
             has not been counted gets no spans, and is billed as planned.
@@ -67,6 +68,7 @@ class Recorder:
         self.recorded_until_s = self.started_s
         self.bills_nodes = True
         self.defers_node_time = False
+        self.paid_by_others: Mapping[str, float] = {}
         self._meter: NodeMeter | None = None
 
         self.node_type_of: Mapping[str, str] = {p.deployment: p.node_type for p in plan.all_placements}
@@ -209,10 +211,14 @@ class Recorder:
 
         end_s = self._clock() if at_s is None else at_s
         for span in self._take_spans(self.recorded_until_s, end_s):
-            self.record(span)
+            self.record(self._at_own_share(span))
         for api, replicas in self.deployment_replicas.items():
             self.record(NodeSpan(api, replicas, self._replica_usd_per_hour[api], self.recorded_until_s, end_s))
         self.recorded_until_s = end_s
+
+    def _at_own_share(self, span: NodeSpan) -> NodeSpan:
+        shared_nodes = min(self.paid_by_others.get(span.node_type, 0.0), span.count)
+        return span._replace(usd_per_hour=span.usd_per_hour * (1 - shared_nodes / span.count)) if shared_nodes else span
 
     def _take_spans(self, start_s: float, end_s: float) -> list[NodeSpan]:
         if self._meter is not None:

@@ -21,7 +21,7 @@ from ray.serve.handle import DeploymentHandle
 
 from coe.cluster.serve_options import ingress
 from coe.router.audits import AuditSampler
-from coe.router.queries import AnswersCallback, Unanswered
+from coe.router.queries import AnswersCallback, Overloaded, Unanswered
 from coe.serving.active_plan import ActivePlan
 from coe.serving.background_jobs import BackgroundJob, JobSupervisor
 from coe.serving.gpu_control import GpuControl
@@ -104,6 +104,7 @@ class BoundRouter(Addressable):
             unavailable_tiers=self._unavailable_tiers,
             totals=self._active.totals,
             calls=self._models.call_counts,
+            record_rejection=self._record_rejection,
         )
         all_metrics = self._all_metrics if self._settings.has_peers else None
         return Frontend(service, self._count_queries, all_metrics, self._tracer)
@@ -187,6 +188,9 @@ class BoundRouter(Addressable):
 
     async def _answer(self, items: Mapping[str, np.ndarray], timeout_s: float) -> list[Answer | Unanswered]:
         return await self._active.predict(items, timeout_s)
+
+    def _record_rejection(self, error: Overloaded) -> None:
+        self._active.record_rejection(error)
 
     def _count_queries(self, team: str, queries: int, usd: float | None) -> None:
         self._active.count_queries(team, queries, usd)

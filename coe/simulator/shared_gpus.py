@@ -10,9 +10,10 @@ The solver needs no model of crowding, because a plan whose small replicas starv
 from __future__ import annotations
 
 import asyncio
-from collections import defaultdict
+from collections import defaultdict, deque
 from collections.abc import Sequence
 from dataclasses import dataclass
+from itertools import groupby
 from typing import NamedTuple
 
 import numpy as np
@@ -40,15 +41,24 @@ def assign_gpus(placements: Sequence[Placement], replicas: Sequence[int], is_sli
     sliced = [replica for replica, owner in enumerate(owners) if is_sliced[owner]]
 
     gpus = np.full(len(owners), NO_GPU, dtype=np.int64)
-    free_by_type: dict[str, dict[int, float]] = defaultdict(dict)
-    for replica in sorted(sliced, key=lambda replica: -placements[owners[replica]].reserved_share):
-        placement = placements[owners[replica]]
-        free = free_by_type[placement.node_type]
+    rooms_by_type: dict[str, dict[int, float]] = defaultdict(dict)
+    by_size = sorted(sliced, key=lambda replica: -placements[owners[replica]].reserved_share)
 
-        # A new GPU gets the number of its first replica.
-        gpu = next((gpu for gpu, room in free.items() if room >= placement.reserved_share - _ROUNDING), replica)
-        free[gpu] = free.get(gpu, 1.0) - placement.reserved_share
-        gpus[replica] = gpu
+    for owner, own_replicas in groupby(by_size, key=owners.__getitem__):
+        share = placements[owner].reserved_share
+        rooms = rooms_by_type[placements[owner].node_type]
+
+        # A GPU that has no room for one of a placement's replicas has none for the next.
+        candidates = deque(rooms)
+        for replica in own_replicas:
+            while candidates and rooms[candidates[0]] < share - _ROUNDING:
+                candidates.popleft()
+            if not candidates:  # a new GPU gets the number of its first replica
+                candidates.append(replica)
+                rooms[replica] = 1.0
+
+            gpus[replica] = candidates[0]
+            rooms[candidates[0]] -= share
     return gpus
 
 

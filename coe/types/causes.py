@@ -7,11 +7,13 @@ from typing import NamedTuple
 
 QUEUE_FULL = "queue_full"
 ROUTER_STALLED = "router_stalled"
+ROUTER_FULL = "router_full"
 MODEL_SLOW = "model_slow"
 MODEL_HUNG = "model_hung"
 MODEL_MISSING = "model_missing"
 MODEL_FAILED = "model_failed"
 CLIENT_TIMEOUT = "client_timeout"
+CLIENT_GONE = "client_gone"
 
 LATE = "late:"
 """The prefix of a recorded cause if the answer was certified, and only missed the SLO."""
@@ -19,6 +21,7 @@ LATE = "late:"
 _TEXTS = {
     QUEUE_FULL: ("tier {} got more queries than it could answer", "raise `promise.load`, or set `service.scaling`"),
     ROUTER_STALLED: ("the router was paused or short of CPU time", "check its node for busy processes and swapping"),
+    ROUTER_FULL: ("the router had no memory for more large requests", "send fewer of them at once"),
     MODEL_SLOW: ("{} was slower than planned", "plan again with its measured time, or raise `promise.p99`"),
     MODEL_HUNG: (
         "{} stopped replying",
@@ -27,6 +30,7 @@ _TEXTS = {
     MODEL_MISSING: ("{} had no reachable replica", "wait for it to start; `serve status` shows its state"),
     MODEL_FAILED: ("{} raised an error or returned invalid output", "fix the error in its log"),
     CLIENT_TIMEOUT: ("the request's own timeout expired", "send a longer timeout"),
+    CLIENT_GONE: ("the client or a proxy had stopped waiting", "raise its timeout, or look for the cause of the delay"),
 }
 _UNKNOWN = ("the cause is unknown to this version of coe", "upgrade coe")
 

@@ -86,6 +86,7 @@ WarningCode = Literal[
     "slow_replicas",
     "no_latency_margin",
     "extra_routers_are_cheaper",
+    "slower_http_path",
     "needs_load_balancer",
     # The cost.
     "cheaper_single_model",

@@ -1,6 +1,6 @@
-"""What the installed Ray and uvicorn can do. No other module compares their versions.
+"""What the installed Ray can do. No other module compares its versions.
 
-Features are detected. Versions decide only what cannot be: whether a package's private APIs have been tested, how Ray
+Features are detected. Versions decide only what cannot be: whether its private APIs have been tested, how it
 treats tokens, and whether it has a known bug. Nothing here imports Ray until a feature is asked for.
 """
 
@@ -13,35 +13,32 @@ from collections.abc import Callable
 from dataclasses import dataclass
 from functools import cache, cached_property
 from importlib import import_module, metadata
-from typing import Any, Literal
+from typing import Any
 
 from coe.errors import InvalidInput, Problem, Unavailable
 from coe.utils.release import installed_version
 
-TESTED_VERSIONS = {"ray": ("2.55", "2.61"), "uvicorn": ("0.26", "0.58")}
+TESTED_VERSIONS = ("2.55", "2.61")
 """The oldest and the newest minor version whose private APIs `coe` uses."""
 
 PRIVATE_APIS_ENV = "COE_PRIVATE_APIS"
 """`0` forbids all private APIs, and `1` uses them on untested versions too."""
 
-PUBLIC_API_LOSSES = {
-    "ray": "an update restarts all models at once, node shortages go undetected, and routers need more CPU time",
-    "uvicorn": "routers and gateways need more CPU time",
-}
+PUBLIC_API_LOSS = "an update restarts all models at once, node shortages go undetected, and routers need more CPU time"
 
 PROTOBUF_REMEDY = "run `pip install 'protobuf<7'` on every node, and restart Ray"
 
 _installed_version = cache(installed_version)
-_warned_packages: set[str] = set()
+_given_warnings: set[str] = set()
 
 
 # --- Versions ---
 
 
-def is_tested(package: str, version: str) -> bool:
-    """Return whether a version of Ray or uvicorn is within `TESTED_VERSIONS`."""
-    oldest, newest = TESTED_VERSIONS[package]
-    return _minor(oldest) <= _minor(version) <= _minor(newest)
+def is_tested(ray_version: str) -> bool:
+    """Return whether a version of Ray is within `TESTED_VERSIONS`."""
+    oldest, newest = TESTED_VERSIONS
+    return _minor(oldest) <= _minor(ray_version) <= _minor(newest)
 
 
 def forbids_private_apis() -> bool:
@@ -49,32 +46,28 @@ def forbids_private_apis() -> bool:
     return os.environ.get(PRIVATE_APIS_ENV) == "0"
 
 
-def uses_private_apis(package: str = "ray") -> bool:
-    """Return whether to prefer a package's private APIs to their public alternatives."""
+def uses_private_apis() -> bool:
+    """Return whether to prefer Ray's private APIs to their public alternatives."""
     if (setting := os.environ.get(PRIVATE_APIS_ENV)) in ("0", "1"):
         return setting == "1"
 
-    version = _installed_version(package)
-    return version is None or is_tested(package, version)
+    version = _installed_version("ray")
+    return version is None or is_tested(version)
 
 
-def private_api_remedy(package: str) -> str:
-    """Return the advice that brings a package's private APIs back."""
+def private_api_remedy() -> str:
+    """Return the advice that brings Ray's private APIs back."""
     if forbids_private_apis():
         return f"unset {PRIVATE_APIS_ENV}"
-    return f"upgrade coe, or run: pip install '{package}=={TESTED_VERSIONS[package][1]}.*'"
+    return f"upgrade coe, or run: pip install 'ray=={TESTED_VERSIONS[1]}.*'"
 
 
 def warn_of_public_apis(notify: Callable[[str], None]) -> None:
     """Say what is lost without private APIs, once per process."""
-    package = next((name for name in TESTED_VERSIONS if not uses_private_apis(name)), None)
-    if package is None or package in _warned_packages:
-        return
-
-    _warned_packages.add(package)
-    untested = f"{package} {_installed_version(package)} is untested"
-    cause = f"{PRIVATE_APIS_ENV} is 0" if forbids_private_apis() else untested
-    notify(f"warning: {cause}, so coe uses public APIs: {PUBLIC_API_LOSSES[package]}; {private_api_remedy(package)}")
+    cause = f"{PRIVATE_APIS_ENV} is 0" if forbids_private_apis() else f"ray {_installed_version('ray')} is untested"
+    if not uses_private_apis() and cause not in _given_warnings:
+        _given_warnings.add(cause)
+        notify(f"warning: {cause}, so coe uses public APIs: {PUBLIC_API_LOSS}; {private_api_remedy()}")
 
 
 def has_tokens_by_default(ray_version: str) -> bool:
@@ -170,6 +163,7 @@ def _compacts_nodes() -> bool:
 
 INGRESS_HOOK = Capability("2.56", lambda: inspect.signature(_serve().ingress).parameters["app"].default is None)
 BROADCAST = Capability("2.56", lambda: hasattr(_serve().handle.DeploymentHandle, "broadcast"))
+CONTROLLER_OPTIONS = Capability("2.56", lambda: "controller_options" in inspect.signature(_serve().start).parameters)
 HAPROXY = Capability(
     "2.57",
     _installs_haproxy,
@@ -199,6 +193,7 @@ GRPC_REFLECTION = Capability("2.60", lambda: "enable_reflection" in _serve().con
 CAPABILITIES = (
     INGRESS_HOOK,
     BROADCAST,
+    CONTROLLER_OPTIONS,
     HAPROXY,
     DRAIN_ON_SIGTERM,
     RETRY_AFTER,
@@ -213,10 +208,3 @@ def missing_capabilities() -> list[Capability]:
     """Return the features whose absence users notice, and that a later version of Ray would bring."""
     installed = _minor(_installed_version("ray") or "")
     return [each for each in CAPABILITIES if each.loss and installed < _minor(each.since) and not each.is_available]
-
-
-def http_path() -> Literal["direct", "asgi", "python_proxy"]:
-    """Return the way in which requests reach a router, as in `Workload.http_path`."""
-    if not HAPROXY.is_available:
-        return "python_proxy"
-    return "direct" if all(map(uses_private_apis, TESTED_VERSIONS)) else "asgi"

@@ -1,8 +1,8 @@
 """Every use of Ray's and uvicorn's private APIs from outside Ray Serve's controller.
 
 A new release of either package may change these without notice, so `tests/utils/test_private_api.py` checks each use.
-On an untested version, callers take a public alternative (see `coe.utils.capabilities.uses_private_apis`). The few uses
-that have none are still attempted, and raise `Unavailable` if a name is gone.
+On an untested Ray, callers take a public alternative (see `coe.utils.capabilities.uses_private_apis`). The few uses
+that have none are still attempted, and raise `Unavailable` if a name is gone. `coe.web.protocol_probe` tests uvicorn.
 
 `coe.utils.private_controller` has the operations that run inside Ray Serve's controller.
 
@@ -129,7 +129,11 @@ RAY_SETTINGS = (
     "RAY_ENABLE_WINDOWS_OR_OSX_CLUSTER",
     "RAY_EXPERIMENTAL_NOSET_CUDA_VISIBLE_DEVICES",
     "RAY_GRACEFUL_SHUTDOWN_DRAIN_TIMEOUT_S",
+    "RAY_SERVE_DIRECT_INGRESS_MAX_GRPC_PORT",
+    "RAY_SERVE_DIRECT_INGRESS_MAX_HTTP_PORT",
     "RAY_SERVE_DIRECT_INGRESS_MIN_DRAINING_PERIOD_S",
+    "RAY_SERVE_DIRECT_INGRESS_MIN_GRPC_PORT",
+    "RAY_SERVE_DIRECT_INGRESS_MIN_HTTP_PORT",
     "RAY_SERVE_ENABLE_DIRECT_INGRESS",
     "RAY_SERVE_ENABLE_HA_PROXY",
     "RAY_SERVE_FALLBACK_PROXY_GRPC_PORT",
@@ -175,7 +179,7 @@ def __getattr__(name: str) -> Any:
         with suppress(ImportError, AttributeError):
             return getattr(import_module(module), attribute)
 
-    remedy = private_api_remedy(module.partition(".")[0])
+    remedy = private_api_remedy()
     raise Unavailable(f"this needs the private API {module}.{attribute}, which is not available; {remedy}")
 
 

@@ -36,7 +36,7 @@ class LeavingNodes(NamedTuple):
 
 def _call(function: Callable[[Any], Result]) -> Result:
     if not uses_private_apis():
-        raise Unavailable(f"this needs private APIs of Ray Serve's controller; {private_api_remedy('ray')}")
+        raise Unavailable(f"this needs private APIs of Ray Serve's controller; {private_api_remedy()}")
 
     reference = private_api.serve_controller().__ray_call__.remote(function)
     result: Result = import_module("ray").get(reference, timeout=TIMEOUT_S)

@@ -62,17 +62,20 @@ class ServeBypass:
     async def __call__(self, scope: Scope, receive: Receive, send: Send) -> None:
         """Handle a request that came through Serve, and record where the application is mounted."""
         if scope["type"] == "http":
-            self._root_path = scope.get("root_path", "")
-            self._url_prefix = self._root_path.encode() + b"/"
-            self._loop = asyncio.get_running_loop()
-
-            if self._routes is not None:
-                self._routes.prefix = self._root_path
-                self._routes.loop = self._loop
-
+            self.mount(scope.get("root_path", ""), asyncio.get_running_loop())
             scope.setdefault("state", {})[SERVE_SENDS_ID] = True
 
         await self._app(scope, receive, send)
+
+    def mount(self, root_path: str, loop: asyncio.AbstractEventLoop) -> None:
+        """Let later requests below a prefix bypass Serve."""
+        self._root_path = root_path
+        self._url_prefix = root_path.encode() + b"/"
+        self._loop = loop
+
+        if self._routes is not None:
+            self._routes.prefix = root_path
+            self._routes.loop = loop
 
     def add_exception_handler(self, *_: object) -> None:
         """Ignore Serve's handlers for the errors of handles. Older versions add them to every application."""
@@ -100,7 +103,6 @@ class ServeProtocol(BufferedProtocol):
         bypass: The bypass of this process's application; None sends all requests through Serve.
     """
 
-    relies_on = ("uvicorn", "ray")
     bypass: ClassVar[ServeBypass | None] = None
 
     def connection_made(self, transport: asyncio.Transport) -> None:  # type: ignore[override]

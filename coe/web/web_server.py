@@ -9,15 +9,17 @@ from __future__ import annotations
 import asyncio
 import gc
 import os
-from typing import TYPE_CHECKING, Any, ClassVar
+from typing import TYPE_CHECKING, Any
 
-from coe.utils.capabilities import uses_private_apis
-from coe.utils.private_api import set_default_http_protocol
+from coe.errors import Unavailable
 
-if TYPE_CHECKING or uses_private_apis("uvicorn"):
+if TYPE_CHECKING:
     from coe.utils.private_api import HttpToolsProtocol
 else:
-    HttpToolsProtocol = asyncio.Protocol  # `tune_web_server` then installs no subclass
+    try:
+        from coe.utils.private_api import HttpToolsProtocol
+    except Unavailable:
+        HttpToolsProtocol = asyncio.Protocol  # the subclasses then fail their probe
 
 ALLOCATIONS = 20_000
 """New objects between two collections of the youngest generation; more than a few hundred requests in flight need."""
@@ -60,9 +62,6 @@ BODY_IS_WHOLE = "body_is_whole"
 class BufferedProtocol(HttpToolsProtocol):
     """uvicorn's own protocol over a `BufferedTransport`."""
 
-    relies_on: ClassVar[tuple[str, ...]] = ("uvicorn",)
-    """The packages whose internals the protocol depends on."""
-
     def connection_made(self, transport: asyncio.Transport) -> None:  # type: ignore[override]
         """asyncio: a client has connected."""
         super().connection_made(BufferedTransport(transport, self.loop))  # type: ignore[arg-type]
@@ -77,16 +76,14 @@ TRUSTED_ENV = "FORWARDED_ALLOW_IPS"
 """uvicorn's variable for the proxies whose `X-Forwarded-For` it trusts."""
 
 
-def tune_web_server(protocol: type[BufferedProtocol] = BufferedProtocol) -> None:
+def tune_process() -> None:
     """Configure this process and the uvicorn servers that it starts from now on, unless these have other settings.
 
-    Responses are sent in one piece. `X-Forwarded-For` is not trusted: Serve's proxy passes on any value, with which a client
+    `X-Forwarded-For` is not trusted: Serve's proxy passes on any value, with which a client
     could pretend to be a new one each time and so avoid its rate limit.
 
     Garbage is collected less often: Python's 700 new objects are a handful of requests, and each collection visits all living
     ones. With 128 clients that took a tenth of the router's processor time.
     """
     os.environ.setdefault(TRUSTED_ENV, "")
-    if all(map(uses_private_apis, protocol.relies_on)):
-        set_default_http_protocol(protocol)
     gc.set_threshold(ALLOCATIONS, *gc.get_threshold()[1:])

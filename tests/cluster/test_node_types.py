@@ -10,10 +10,11 @@ from hypothesis import strategies as st
 
 import coe
 from coe.cluster.node_types import declared_offers, offers_by_label
-from coe.cluster.nodes import living, possible_offers
+from coe.cluster.nodes import living, possible_offers, relative_size, with_shared_gpus_marked
 from coe.cost.machines import find_listed
 from coe.cost.price_list import bandwidth_gbit_per_s
 from coe.deploy.manifests.node_selection import node_selection
+from coe.deploy.manifests.provider_names import device_resource
 from coe.members.devices.assignment import Device
 from coe.serving.device_alert import device_alert
 from coe.serving.inventory import own_gpu_model
@@ -130,3 +131,31 @@ def test_a_replica_compares_the_gpu_that_it_was_given(tmp_path, monkeypatch, ass
     alert = device_alert(Placement.model_construct(member="large", node_type="g6.xlarge"), Device("L4"))
 
     assert bool(alert) == ("T4 instead of the planned L4" in alert) == alerts
+
+
+def test_time_sliced_pods_have_the_capacity_and_the_price_of_one_gpu():
+    machine = find_listed("aws/g4dn.xlarge")
+    pods = living(node(name, "T4", gpus=1, cpus=2) for name in "cab")
+
+    marked = with_shared_gpus_marked(pods, {"a": ["GPU-1"], "b": ["GPU-1"], "c": ["GPU-2"]})
+
+    assert [pod.id for pod in marked if possible_offers(pod, [machine])] == ["c", "a"]
+    assert sum(relative_size(pod, machine) for pod in marked) == 2
+    assert [offer.quota for offer in declared_offers(marked, [machine])] == [2]
+
+
+@pytest.mark.parametrize(
+    ("machine", "profile", "resource", "partition"),
+    [
+        ("aws/p4d.24xlarge", "1g.5gb", "nvidia.com/mig-1g.5gb", None),
+        ("aws/p4d.24xlarge", "1g.5gb+me", "nvidia.com/mig-1g.5gb.me", None),
+        ("gcp/a2-highgpu-1g", "1g.5gb", "nvidia.com/gpu", "1g.5gb"),
+    ],
+)
+def test_a_pod_asks_for_a_mig_slice_by_the_name_that_its_platform_uses(machine, profile, resource, partition):
+    offer = find_listed(machine).model_copy(update={"accelerator": f"A100-40GB-MIG-{profile}"})
+
+    selector = node_selection(offer, {}, KubernetesSettings())["nodeSelector"]
+
+    assert device_resource(offer) == resource
+    assert selector.get("cloud.google.com/gke-gpu-partition-size") == partition

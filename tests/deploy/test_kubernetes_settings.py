@@ -149,6 +149,19 @@ def test_the_port_of_the_service_must_not_be_one_of_the_fixed_ports():
         generate(kubernetes={"fixed_ports": True}, port=8080)
 
 
+def test_pods_get_no_service_links_and_the_router_ports_that_the_mesh_lists():
+    texts = generate(kubernetes={"fixed_ports": True}).texts
+    pod = yaml.safe_load(texts["rayservice.yaml"])["spec"]["rayClusterConfig"]["headGroupSpec"]["template"]["spec"]
+    variables = {entry["name"]: entry.get("value") for entry in pod["containers"][0]["env"]}
+    listed = {entry["port"] for entry in yaml.safe_load(texts["mesh-service.yaml"])["spec"]["ports"]}
+
+    assert pod["enableServiceLinks"] is False
+    for protocol in ("HTTP", "GRPC"):
+        first, last = (int(variables[f"RAY_SERVE_DIRECT_INGRESS_{end}_{protocol}_PORT"]) for end in ("MIN", "MAX"))
+        assert first in listed
+        assert first < last
+
+
 @pytest.mark.parametrize("text", ["31001", "9-1", "0-5", "1-70000", "a-b"])
 def test_a_wrong_range_of_ports_is_rejected(monkeypatch, text):
     monkeypatch.setenv(REPLICA_PORTS_ENV, text)

@@ -31,9 +31,9 @@ pytestmark = pytest.mark.slow
 def install(monkeypatch):
     """Return a function that makes `coe` see other versions."""
 
-    def pretend(ray, uvicorn="0.58.0"):
-        monkeypatch.setattr(capabilities, "_installed_version", {"ray": ray, "uvicorn": uvicorn}.get)
-        monkeypatch.setattr(capabilities, "_warned_packages", set())
+    def pretend(ray):
+        monkeypatch.setattr(capabilities, "_installed_version", {"ray": ray}.get)
+        monkeypatch.setattr(capabilities, "_given_warnings", set())
         for capability in capabilities.CAPABILITIES:
             monkeypatch.setitem(vars(capability), "is_available", ray >= capability.since)
 

@@ -11,7 +11,7 @@ import coe
 from coe.data.dataset import DataSet
 from coe.errors import InvalidInput
 from coe.members.predict import predict
-from coe.project.classifiers.stages import predictions
+from coe.project.classifiers.stages import predictions, row_outputs
 from coe.storage import files
 from coe.types import Member, Pool
 from tests.support.starter_case import write_quick_starter
@@ -47,7 +47,7 @@ machines: [aws/c7i.large]
 def test_predictions_of_finished_models_survive_an_interruption(
     tmp_path: Path, monkeypatch: pytest.MonkeyPatch
 ) -> None:
-    monkeypatch.setattr(predictions, "CHECKPOINT_INTERVAL_S", 0.0)
+    monkeypatch.setattr(row_outputs, "SLOW_RUN_S", 0.0)
     monkeypatch.setattr(predictions, "check_batch_effects", lambda *_: None)  # it calls the models too
     (tmp_path / "slow.py").write_text(MODELS)
     rows = "".join(f"{n / 600},{'high' if n > 300 else 'low'}\n" for n in range(600))

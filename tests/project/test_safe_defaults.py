@@ -10,6 +10,7 @@ from coe.errors import InvalidInput, Unavailable
 from coe.project.classifiers.serve.serve_config import write_cluster_files
 from coe.project.classifiers.stages.error_budget import recorded_attempts
 from coe.project.history import History, Release, write_history
+from coe.report.money import dollars, monthly
 from coe.storage import files
 from coe.types import BearerTokens
 
@@ -202,6 +203,25 @@ def test_labels_that_differ_only_in_case_are_refused(project):
     rows.loc[(rows.label == "spam") & (rows.b > 1), "label"] = "Spam"
 
     assert "differ only in case or spaces" in refusal(project(rows, small="answers", large="answers"))
+
+
+def test_a_slower_http_path_that_raises_the_rent_is_named(project, monkeypatch):
+    promise = {"accuracy": "within 2% of large", "p99": "5 s", "load": "20000/s"}
+    usual = project(table(), promise=promise).check()
+    monkeypatch.setattr("coe.web.protocol_probe.passes_probe", lambda _: False)
+
+    slower = project(table(), promise=promise).check()
+
+    (warning,) = [note.text for note in slower.all_notes if note.code == "slower_http_path"]
+    assert "uvicorn" in warning
+    assert f"would cost {dollars(monthly(usual.plan).usd)} a month" in warning
+
+
+def test_a_load_beyond_any_cluster_is_refused(project):
+    promise = {"accuracy": "within 2% of large", "p99": "5 s", "load": "100000000/s"}
+
+    with pytest.raises(coe.Infeasible, match="at most 2,000 nodes"):
+        project(table(), promise=promise).plan()
 
 
 def test_a_cluster_folder_gets_rows_only_on_request(project, tmp_path):

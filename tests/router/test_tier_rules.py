@@ -187,7 +187,7 @@ def test_a_deadline_is_the_clients_fault_only_if_it_is_below_the_slo_and_nothing
     service.core._finish = lambda *_: None
     if has_deferred:
         service.core.tiers[0].intake.deferred["another"] = None
-    query = SimpleNamespace(arrival_s=0.0, deadline_s=timeout_s, fallback=None)
+    query = SimpleNamespace(arrival_s=0.0, deadline_s=timeout_s, fallback=None, is_abandoned=False)
 
     async def expire():
         service.core.on_deadline(0, query)

@@ -200,3 +200,30 @@ def test_a_header_marks_test_traffic_on_both_paths(value: str, status: int, mark
                 assert response(back)[0] == status
 
         assert service.router.test_requests == marked
+
+
+@pytest.mark.parametrize("headers", ["", NOT_PLAIN], ids=["direct", "asgi"])
+def test_a_large_request_beyond_the_budget_gets_503_and_small_ones_go_on(headers, monkeypatch) -> None:
+    monkeypatch.setattr("coe.serving.http.protocol.budget_bytes", lambda *_: 5 * LONG_BYTES // 2)
+
+    def request(content):
+        return (
+            f"POST /predict HTTP/1.1\r\nhost: localhost\r\n{headers}content-length: {len(content)}\r\n\r\n".encode()
+            + content
+        )
+
+    large = request(body(1).ljust(LONG_BYTES))
+    with served() as service, connected(service) as (first, first_back), connected(service) as (second, back):
+        first.sendall(large[:-10])
+        time.sleep(0.1)
+
+        second.sendall(large)
+        status, replied, _ = response(back)
+        assert (status, replied["x-coe-cause"], replied["retry-after"]) == (503, "router_full", "1")
+        second.sendall(request(body(2)))
+        assert response(back)[0] == 200
+
+        first.sendall(large[-10:])
+        assert response(first_back)[0] == 200
+        second.sendall(large)
+        assert response(back)[0] == 200

@@ -103,9 +103,7 @@ def test_one_machine_is_a_whole_cluster_unless_it_offers_no_resources() -> None:
     assert [f.text for f in findings] == ["no node of the cluster offers CPUs or GPUs to run models on"]
 
 
-@pytest.mark.parametrize(
-    ("package", "version"), [("ray", "2.54.0"), ("ray", "2.999.0"), ("ray", "3.0.0.dev0"), ("uvicorn", "9.0.0")]
-)
+@pytest.mark.parametrize(("package", "version"), [("ray", "2.54.0"), ("ray", "2.999.0"), ("ray", "3.0.0.dev0")])
 def test_an_untested_version_is_named_here_and_on_nodes(package: str, version: str) -> None:
     tested = doctor._versions() | {"ray": "2.60.0", "uvicorn": "0.58.0"}
     untested = tested | {package: version}

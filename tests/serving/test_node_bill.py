@@ -11,6 +11,7 @@ import pytest
 
 from coe.cluster.autoscaler import AutoscalerState
 from coe.cluster.labels import NODE_TYPE_LABEL
+from coe.cluster.node_use import nodes_paid_by_others, spreading_warning
 from coe.cluster.nodes import Node
 from coe.cluster.pending import DeploymentState
 from coe.ledger import Ledger, read_ledger
@@ -278,3 +279,35 @@ def test_a_nodes_startup_is_timed_without_the_wait_for_capacity():
     (startup,) = totals.view().startups
     assert (startup.node_type, startup.nodes, startup.median_s, startup.assumed_s) == (GPU, 1, 790, 600)
     assert f'coe_node_start_seconds{{node_type="{GPU}",router="router"}} 790.0' in totals.metrics().decode()
+
+
+def on_gpus(*node_ids, gpus=1.0):
+    return DeploymentState(SELECTOR, frozenset(node_ids), replica_nodes=node_ids, resources={"GPU": gpus})
+
+
+def test_services_split_a_node_by_the_gpus_that_they_reserve():
+    plan = case.plan()
+    (planned,) = [nodes for nodes in plan.nodes if nodes.node_type == GPU]
+    nodes = [node("shared").node, node("theirs").node]
+    spans = []
+    recorder = Recorder(plan, None, lambda: 0.0, spans.append)
+
+    ours = {LARGE: on_gpus("shared", gpus=0.25)}
+    recorder.paid_by_others = nodes_paid_by_others(plan, ours, [on_gpus("shared", "theirs", gpus=0.5)], nodes)
+    recorder.stop_billing_nodes(3600.0)
+
+    usd = sum(span.count * span.usd_per_hour for span in spans if span.node_type == GPU)
+    assert usd == pytest.approx((planned.count - 2 / 3) * planned.usd_per_hour)
+
+
+def test_models_on_more_nodes_than_planned_get_their_price_and_the_setting():
+    plan = case.plan()
+    (planned,) = [nodes for nodes in plan.nodes if nodes.node_type == GPU]
+    names = [f"node{number}" for number in range(planned.count + 1)]
+    nodes = [node(name).node for name in names]
+
+    warning = spreading_warning(plan, {LARGE: on_gpus(*names)}, nodes)
+
+    assert f"1 more {GPU} than planned, which adds ${730 * planned.usd_per_hour:,.0f} a month" in warning
+    assert "RAY_SERVE_USE_PACK_SCHEDULING_STRATEGY=1" in warning
+    assert not spreading_warning(plan, {LARGE: on_gpus(*names[1:])}, nodes)

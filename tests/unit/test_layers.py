@@ -123,6 +123,7 @@ HEAVY = {
         "deployments/",
     ),
     "scipy.optimize": (
+        "coe/members/checks/class_order.py",
         "coe/planner/linear_model.py",
         "coe/profiling/roofline.py",
         "coe/project/load/subtotals.py",

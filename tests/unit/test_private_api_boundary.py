@@ -170,16 +170,12 @@ def test_our_protocols_use_exactly_the_listed_parts_of_uvicorns():
     assert ours & uvicorns == {*api.PROTOCOL_HOOKS, *api.PROTOCOL_MEMBERS}
 
 
-@pytest.mark.parametrize(
-    ("file", "package"),
-    [("pyproject.toml", "ray"), ("pyproject.toml", "uvicorn"), ("deployments/gateway/pyproject.toml", "uvicorn")],
-)
-def test_a_package_is_allowed_from_the_oldest_tested_version_on(file, package):
-    dependencies = tomllib.loads((ROOT / file).read_text(encoding="utf-8"))["project"]["dependencies"]
-    (allowed,) = [need.specifier for need in map(Requirement, dependencies) if need.name == package]
+def test_ray_is_allowed_from_the_oldest_tested_version_on():
+    dependencies = tomllib.loads((ROOT / "pyproject.toml").read_text(encoding="utf-8"))["project"]["dependencies"]
+    (allowed,) = [need.specifier for need in map(Requirement, dependencies) if need.name == "ray"]
     pins = (ROOT / ".ci" / "newest.txt").read_text(encoding="utf-8")
-    (pin,) = re.findall(rf"^{package}==(\S+)", pins, flags=re.MULTILINE)
-    oldest, newest = TESTED_VERSIONS[package]
+    (pin,) = re.findall(r"^ray==(\S+)", pins, flags=re.MULTILINE)
+    oldest, newest = TESTED_VERSIONS
 
     assert allowed == SpecifierSet(f">={oldest}")
     assert pin.startswith(f"{newest}.")
@@ -187,7 +183,7 @@ def test_a_package_is_allowed_from_the_oldest_tested_version_on(file, package):
 
 def test_the_release_tests_cover_every_tested_minor_version_of_ray():
     (line,) = re.findall(r"^RAYS := (.+)", (ROOT / ".ci/tests.mk").read_text(encoding="utf-8"), flags=re.MULTILINE)
-    oldest, newest = map(Version, TESTED_VERSIONS["ray"])
+    oldest, newest = map(Version, TESTED_VERSIONS)
 
     assert [Version(pin).minor for pin in line.split()] == list(range(oldest.minor, newest.minor + 1))
 

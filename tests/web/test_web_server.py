@@ -17,9 +17,10 @@ from starlette.responses import PlainTextResponse, Response, StreamingResponse
 from starlette.routing import Route
 from starlette.types import ASGIApp, Receive, Scope, Send
 
+from coe.web.protocol_probe import tune_web_server
 from coe.web.request_context import SERVE_SENDS_ID
 from coe.web.serve_bypass import ServeBypass, ServeProtocol
-from coe.web.web_server import BufferedProtocol, BufferedTransport, tune_web_server
+from coe.web.web_server import BufferedProtocol, BufferedTransport
 
 LONG = "x" * 3_000_000
 
@@ -91,10 +92,10 @@ def test_tuned_protocol_is_the_default_for_new_servers(monkeypatch: pytest.Monke
     """As Ray Serve's do, which it starts with the defaults."""
     monkeypatch.setattr(uvicorn.config, "HTTP_PROTOCOLS", dict(uvicorn.config.HTTP_PROTOCOLS))
     monkeypatch.setenv("FORWARDED_ALLOW_IPS", "")  # so that it is what it was before, afterwards
-    tune_web_server()
+    tune_web_server(ServeProtocol)
     config = uvicorn.Config(Starlette())
     config.load()
-    assert config.http_protocol_class is BufferedProtocol
+    assert config.http_protocol_class is ServeProtocol
 
 
 def test_client_cannot_spoof_its_address(monkeypatch: pytest.MonkeyPatch) -> None:
@@ -107,7 +108,7 @@ def test_client_cannot_spoof_its_address(monkeypatch: pytest.MonkeyPatch) -> Non
         assert request.client is not None
         return PlainTextResponse(request.client.host)
 
-    tune_web_server()
+    tune_web_server(ServeProtocol)
     config = uvicorn.Config(Starlette(routes=[Route("/", whence)]))
     config.load()
 

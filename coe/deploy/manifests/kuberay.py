@@ -344,6 +344,7 @@ def _pod(
     }
     spec = {
         "containers": [without_none(container)],
+        "enableServiceLinks": False,  # a Service named vllm would set VLLM_PORT, with which vLLM does not start
         "volumes": volumes or None,
         "securityContext": {"fsGroup": RAY_GROUP, "fsGroupChangePolicy": "OnRootMismatch"} if claim else None,
         "terminationGracePeriodSeconds": grace_s,

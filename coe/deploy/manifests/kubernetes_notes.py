@@ -96,7 +96,7 @@ def _node_notes(plan: AnyPlan, serve: dict[str, Any], setup: ClusterSetup) -> It
         wanted = ", ".join(f"{NODE_TYPE_LABEL}={name}" for name in labeled)
         yield f"the cloud instance types are unknown, so label the nodes in Kubernetes: {wanted}"
 
-    if any(mig_profile(group.offer.accelerator) for group in groups):
+    if any(mig_profile(group.offer.accelerator) and not provider_names.is_on_gke(group.offer) for group in groups):
         yield "pods request MIG slices by their profile, so NVIDIA's device plugin needs the MIG strategy `mixed`"
     if any(is_slice(group.offer.accelerator) for group in groups):
         yield "virtual GPUs need NVIDIA's GRID driver, and under Karpenter a NodeOverlay with `nvidia.com/gpu: 1`"

@@ -32,6 +32,7 @@ ROUTER_HTTP_PORTS = range(30000, 30016)
 ROUTER_GRPC_PORTS = range(40000, 40016)
 """Serve gives a router the lowest port that has been free for a few minutes, so these allow for several restarts."""
 
+_SERVE_PORTS = 1000
 _FIRST_WORKER_PORT = 10002
 _FIRST_REPLICA_PORT = 31001
 _OTHER_PROCESSES = 32
@@ -70,6 +71,11 @@ class FixedPorts:
             REPLICA_PORTS_ENV: f"{self.replicas[0]}-{self.replicas[-1]}",
             # Each replica's gRPC server has a random port, so handles must use Ray's own calls.
             "RAY_SERVE_USE_GRPC_BY_DEFAULT": "0",
+            # Ray's own ranges differ between its versions.
+            "RAY_SERVE_DIRECT_INGRESS_MIN_HTTP_PORT": str(ROUTER_HTTP_PORTS.start),
+            "RAY_SERVE_DIRECT_INGRESS_MAX_HTTP_PORT": str(ROUTER_HTTP_PORTS.start + _SERVE_PORTS),
+            "RAY_SERVE_DIRECT_INGRESS_MIN_GRPC_PORT": str(ROUTER_GRPC_PORTS.start),
+            "RAY_SERVE_DIRECT_INGRESS_MAX_GRPC_PORT": str(ROUTER_GRPC_PORTS.start + _SERVE_PORTS),
         }
 
     def by_name(self) -> dict[str, int]:

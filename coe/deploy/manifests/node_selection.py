@@ -13,6 +13,7 @@ ZONE_LABEL = "topology.kubernetes.io/zone"
 OS_LABEL = "kubernetes.io/os"
 """The kubelet sets it on every node."""
 GKE_ACCELERATOR_LABEL = "cloud.google.com/gke-accelerator"
+GKE_PARTITION_LABEL = "cloud.google.com/gke-gpu-partition-size"
 NODE_GROUP_LABEL = "eks.amazonaws.com/capacityType"
 """The market of an EKS managed node group. EKS Auto Mode reserves the domain, and ignores pods that require it."""
 
@@ -48,7 +49,7 @@ def tolerations(offer: Offer) -> list[Fields]:
     taints = []
     if (device := provider_names.device_resource(offer)) is not None:
         taints.append({"key": device, "operator": "Exists"})
-        if mig_profile(offer.accelerator):
+        if mig_profile(offer.accelerator) and device != provider_names.NVIDIA_GPU:
             taints.append({"key": provider_names.NVIDIA_GPU, "operator": "Exists"})
         if provider == provider_names.AZURE:
             taints.append(AKS_GPU_TAINT)
@@ -71,6 +72,8 @@ def _selector(offer: Offer) -> dict[str, str]:
     google = provider_names.google_accelerator(offer)
     if provider_names.provider(offer) == provider_names.GCP and google is not None:
         selector[GKE_ACCELERATOR_LABEL] = google
+    if provider_names.is_on_gke(offer) and (profile := mig_profile(offer.accelerator)):
+        selector[GKE_PARTITION_LABEL] = profile
     return selector
 
 

@@ -5,7 +5,7 @@ from __future__ import annotations
 import re
 
 from coe.cost import accelerators
-from coe.cost.mig import mig_profile
+from coe.cost.mig import mig_profile, whole_gpu
 from coe.types import Offer
 
 AWS = "aws"
@@ -62,7 +62,7 @@ def known_accelerator(offer: Offer) -> accelerators.Accelerator | None:
 
 def google_accelerator(offer: Offer) -> str | None:
     """Google's name of the offer's accelerator; None where it is unknown."""
-    found = known_accelerator(offer)
+    found = whole_gpu(offer.accelerator) or known_accelerator(offer)
     return None if found is None else found.google_type
 
 
@@ -76,10 +76,15 @@ def google_attaches(machine_type: str) -> bool:
     return _GOOGLE_ATTACHES.match(machine_type) is not None
 
 
+def is_on_gke(offer: Offer) -> bool:
+    """Return whether an offer's pods run on Google Kubernetes Engine, which has its own device plugin."""
+    return provider(offer) == GCP and instance(offer) is not None
+
+
 def device_resource(offer: Offer) -> str | None:
     """The Kubernetes resource of the offer's accelerator; None where we do not know it."""
     if offer.accelerators_per_node and (profile := mig_profile(offer.accelerator)):
-        return f"nvidia.com/mig-{profile}"
+        return NVIDIA_GPU if is_on_gke(offer) else f"nvidia.com/mig-{profile}"
 
     maker = accelerators.maker_of(offer.accelerator) if offer.accelerators_per_node else None
     return {"NVIDIA": NVIDIA_GPU, "AMD": "amd.com/gpu"}.get(maker or "")

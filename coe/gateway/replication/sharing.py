@@ -198,10 +198,11 @@ class Sharing:
     def stored_text(self, name: str) -> str | None:
         """Return a state's text from the store, or else from its local backup, or None."""
         try:
-            return self.store.read(name) or self.store.copy(name)
+            text = self.store.read(name)
         except Unavailable as error:
             self._record_failure(error)
-            return self.store.copy(name)
+            text = None
+        return self.store.copy(name) if text is None else text
 
     async def exchange(self) -> None:
         """Merge what other gateways have stored, and store this gateway's pending events."""

@@ -5,7 +5,6 @@ Runners ask `placed()` when they are made. Where nothing is placed, as when rows
 
 from __future__ import annotations
 
-import os
 import sys
 from collections.abc import Iterator
 from contextlib import ExitStack, contextmanager
@@ -15,6 +14,7 @@ from dataclasses import dataclass
 from coe.cost import accelerators
 from coe.cost.capacity import CONTEXT_GIB, MAX_MODEL_THREADS
 from coe.errors import Unavailable
+from coe.members.devices.container_limits import usable_cores
 from coe.members.devices.local_hardware import listed_gpus
 
 GIB = 2**30
@@ -65,11 +65,6 @@ def compute_threads() -> int:
 def spare_threads() -> int:
     """Return the threads among which a model that is loaded now may divide a batch; see `using_all_cores`."""
     return _spare_threads.get() if placed() is None else 1
-
-
-def usable_cores() -> int:
-    """Return the number of CPUs on which this process may run."""
-    return len(os.sched_getaffinity(0)) if hasattr(os, "sched_getaffinity") else os.cpu_count() or 1
 
 
 @contextmanager

@@ -11,12 +11,14 @@ from pathlib import Path
 
 from coe.cost import accelerators
 from coe.cost.machines import Hardware
+from coe.cost.mig import mig_profile
 from coe.cost.own_machines import GpuGroup
+from coe.members.devices.container_limits import usable_cores, usable_memory_bytes
 
 GIB = 2**30
 MIG_USABLE_SHARE = 0.95
 """The GiB of a MIG instance per GB in its profile's name: a 1g.5gb instance has 4,864 MiB."""
-_MIG_INSTANCE = re.compile(r"MIG +([\w.]+?\.(\d+)gb)\S* +Device +\d+: \(UUID: (MIG-[^)]+)\)")
+_MIG_INSTANCE = re.compile(r"MIG +([\w.]+?\.(\d+)gb\S*) +Device +\d+: \(UUID: (MIG-[^)]+)\)")
 
 
 @dataclass(frozen=True)
@@ -48,7 +50,7 @@ class LocalGpu:
 
 def hardware() -> Hardware:
     """Return the vCPUs, memory and GPUs that this process may use."""
-    vcpus = len(os.sched_getaffinity(0)) if hasattr(os, "sched_getaffinity") else os.cpu_count() or 1
+    vcpus = usable_cores()
 
     memories_gib: dict[str, list[float]] = {}
     for gpu in visible_gpus():
@@ -86,7 +88,7 @@ def installed_gpus() -> list[LocalGpu]:
         description = descriptions[index] if index < len(descriptions) else ""
         whole = _identify(gpu, index, description)
         instances = [
-            LocalGpu(uuid, f"{whole.accelerator}-MIG-{profile}", MIG_USABLE_SHARE * int(memory_gb), uuid)
+            LocalGpu(uuid, f"{whole.accelerator}-MIG-{mig_profile(profile)}", MIG_USABLE_SHARE * int(memory_gb), uuid)
             for profile, memory_gb, uuid in _MIG_INSTANCE.findall(description)
         ]
         gpus += instances or [whole]
@@ -129,7 +131,7 @@ def _cpu_info() -> str:
 
 
 def _memory_gib() -> float:
-    return float(os.sysconf("SC_PAGE_SIZE") * os.sysconf("SC_PHYS_PAGES")) / GIB
+    return usable_memory_bytes() / GIB
 
 
 def listed_gpus() -> list[ListedGpu]:

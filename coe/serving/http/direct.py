@@ -12,12 +12,15 @@ import math
 import time
 from functools import lru_cache
 from http.client import responses
-from typing import ClassVar
+from typing import TYPE_CHECKING, ClassVar
 
-from coe.serving.http.direct_routes import DirectRequest, DirectRoutes
-from coe.serving.http.request_codecs import Reply
+from coe.router.queries import CLIENT_IS_GONE
 from coe.web.serve_bypass import ServeProtocol
 from coe.web.web_server import BODY_S
+
+if TYPE_CHECKING:  # `coe check` probes this protocol, and should not import FastAPI for that
+    from coe.serving.http.direct_routes import DirectRequest, DirectRoutes
+    from coe.serving.http.request_codecs import Reply
 
 MAX_HEAD_BYTES = 4096
 _END_OF_HEAD = b"\r\n\r\n"
@@ -38,6 +41,7 @@ class DirectProtocol(ServeProtocol):
     def connection_made(self, transport: asyncio.Transport) -> None:  # type: ignore[override]
         super().connection_made(transport)
         self._unbuffered_transport = transport
+        self._is_closing = transport.is_closing
 
         self._request: DirectRequest | None = None
         self._pipelined = b""  # requests that the client sent without waiting for the current response
@@ -48,6 +52,8 @@ class DirectProtocol(ServeProtocol):
         self._timeout_timer: asyncio.TimerHandle | None = None
 
     def data_received(self, data: bytes) -> None:
+        CLIENT_IS_GONE.set(self._is_closing)  # uvicorn's tasks inherit it
+
         body_start = 0
         if self._request is None:
             head_end = data.find(_END_OF_HEAD, 0, MAX_HEAD_BYTES)
@@ -109,7 +115,7 @@ class DirectProtocol(ServeProtocol):
             super().shutdown()
 
     def connection_lost(self, exc: Exception | None) -> None:
-        """Abandon an incomplete request. A complete one is still answered and billed."""
+        """Abandon an incomplete request. A complete one still runs, and counts as lost."""
         if self._timeout_timer is not None:
             self._timeout_timer.cancel()
         if self._request is not None and self._request.remaining_bytes:

@@ -19,6 +19,7 @@ from starlette.responses import Response
 
 from coe.errors import InvalidInput, Problem
 from coe.router.queries import Answers, AnswersCallback, Item, Overloaded, Submit
+from coe.serving.http.byte_budget import SMALL_BYTES, Claim
 from coe.serving.http.large_bodies import LARGE_BYTES
 from coe.serving.http.protocol import Service, TooSlow, with_test_mark
 from coe.serving.http.request_codecs import FAULT, Form, Forms, Reply
@@ -75,6 +76,7 @@ class DirectRoutes:
         self._submit = submit
         self.access = access
         self.parser = service.parser
+        self.budget = service.budget
         self._service = service
         self._forms = forms
 
@@ -151,10 +153,20 @@ class DirectRequest:
         self._chunks: list[bytes] = []
         self.remaining_bytes = head.body_bytes
         self.has_ended = False
+        self._claim: Claim | None = None
 
         self._context, rejection = routes.access.begin(guarded_path("POST", head.path), head.headers, connection.client)
         if rejection is not None:
             self._reject(error_response(head.path, rejection.message, rejection.status, rejection.headers))
+        elif head.body_bytes > SMALL_BYTES:
+            self._reserve(head.body_bytes)
+
+    def _reserve(self, size_bytes: int) -> None:
+        self._claim = Claim(self._routes.budget)
+        try:
+            self._claim.reserve(size_bytes)
+        except Overloaded as error:
+            self._send_error(error)
 
     def feed_body(self, chunk: bytes) -> None:
         """Receive a chunk of the body. After the last one, submit the request's items to the router."""
@@ -170,6 +182,7 @@ class DirectRequest:
             self._chunks = []
 
             if form.has_many_images(body):
+                self._claim = self._claim or Claim(self._routes.budget)
                 parsing = self._routes.parser.in_thread(form.read, body)
                 parsing.add_done_callback(lambda _: self._submit(parsing.result))
             else:
@@ -182,7 +195,10 @@ class DirectRequest:
         try:
             self._parsed_body = parse(*args)
             self._form = self._form.for_question(self._parsed_body)
-            self._routes.submit(*self._form.asked(self._parsed_body), self._head.headers, self._send_answers)
+            items, timeout_s = self._form.asked(self._parsed_body)
+            if self._claim is not None:
+                self._claim.hold_items(items.values())
+            self._routes.submit(items, timeout_s, self._head.headers, self._send_answers)
         except Exception as error:
             self._send_error(error)
 
@@ -197,9 +213,11 @@ class DirectRequest:
             self._send_error(TooSlow(Problem("body", f"must arrive within {BODY_S:g} s", received)))
 
     def record_end(self, status: int) -> None:
-        """Release the request's rate limits and write its access log entry, once. Status 0 means a disconnect."""
+        """Release what the request holds, and write its access log entry, once. Status 0 means a disconnect."""
         if not self.has_ended:
             self.has_ended = True
+            if self._claim is not None:
+                self._claim.release()
             self._routes.access.end("POST", self._routes.prefix + self._head.path, self._context, status)
 
     def _send_answers(self, answers: Answers | BaseException) -> None:

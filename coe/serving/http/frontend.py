@@ -20,8 +20,8 @@ from coe.serving.live_totals import LiveTotals
 from coe.types import Plan
 from coe.web.access import AccessPolicy
 from coe.web.access_log import access_logger
+from coe.web.protocol_probe import tune_web_server
 from coe.web.serve_bypass import ServeBypass
-from coe.web.web_server import tune_web_server
 
 if TYPE_CHECKING:
     from opentelemetry.trace import Tracer

@@ -1,7 +1,7 @@
 """Parsing of large request bodies in a separate process.
 
 Parsing holds Python's lock, so that even in another thread a body of 60 MB would delay all other requests by a second. The
-process starts with the first large body, and ends with the service's process.
+process starts with the first large body. Parsers keep their memory, so it ends once it is idle after a huge one.
 """
 
 from __future__ import annotations
@@ -13,10 +13,15 @@ import subprocess
 import sys
 from collections.abc import Callable
 from concurrent.futures import ThreadPoolExecutor
+from contextlib import suppress
 from typing import Any, Concatenate, ParamSpec, TypeVar
+
+from coe.members.devices.host_memory import release_freed_memory
 
 LARGE_BYTES = 2**20
 """Bytes from which a body is large; smaller ones are parsed at once, in some milliseconds."""
+HUGE_BYTES = 4 * 2**20
+IDLE_S = 5.0
 
 P = ParamSpec("P")
 T = TypeVar("T")
@@ -30,6 +35,8 @@ class BodyParser:
         self._image_thread = ThreadPoolExecutor(1, thread_name_prefix="many-images")
         self._token_thread = ThreadPoolExecutor(1, thread_name_prefix="long-texts")
         self._process: subprocess.Popen[bytes] | None = None
+        self._has_grown = False
+        self._idle_timer: asyncio.TimerHandle | None = None
 
     async def parsed(
         self, parse: Callable[Concatenate[bytes, P], T], body: bytes, *args: P.args, **kwargs: P.kwargs
@@ -41,7 +48,14 @@ class BodyParser:
         if len(body) <= LARGE_BYTES:
             return parse(body, *args, **kwargs)
         request = pickle.dumps((parse, args, kwargs, len(body)))
-        result, error = await asyncio.get_running_loop().run_in_executor(self._thread, self._ask, request, body)
+        loop = asyncio.get_running_loop()
+        try:
+            result, error = await loop.run_in_executor(self._thread, self._ask, request, body)
+        finally:
+            if self._idle_timer is not None:
+                self._idle_timer.cancel()
+            self._idle_timer = loop.call_later(IDLE_S, self._thread.submit, self._end_if_grown)
+
         if error is not None:
             raise error
         parsed: T = result
@@ -55,6 +69,19 @@ class BodyParser:
         """Run a function that tokenizes long texts. One thread does so, which bounds the cores that clients can use."""
         return asyncio.get_running_loop().run_in_executor(self._token_thread, count, *args)
 
+    def _end_if_grown(self) -> None:
+        if self._has_grown:
+            self._end_process()
+            release_freed_memory()
+
+    def _end_process(self) -> None:
+        process, self._process = self._process, None
+        self._has_grown = False
+        if process is not None:
+            process.kill()
+            with suppress(OSError):
+                process.communicate()
+
     def _ask(self, request: bytes, body: bytes) -> tuple[Any, Exception | None]:
         """The reply of the process, which is started if need be."""
         if self._process is None:
@@ -65,6 +92,8 @@ class BodyParser:
                 env={**os.environ, "PYTHONPATH": os.pathsep.join(sys.path)},
                 start_new_session=True,  # an interrupt at the terminal is only for the parent
             )
+        self._has_grown |= len(body) > HUGE_BYTES
+
         to, back = self._process.stdin, self._process.stdout
         assert to is not None
         assert back is not None
@@ -74,9 +103,7 @@ class BodyParser:
             to.flush()
             reply: tuple[Any, Exception | None] = pickle.load(back)
         except (OSError, EOFError, pickle.UnpicklingError) as error:
-            self._process.kill()
-            self._process.wait()
-            self._process = None
+            self._end_process()
             raise RuntimeError("the process that parses large request bodies has exited") from error
         return reply
 

@@ -72,10 +72,7 @@ class OpenAIApi:
             timeout_s = asked_timeout_s(context.headers.get("x-request-timeout-ms"))
             body = await body_of(request, self._service)
             chat_request = await self._service.parser.parsed(chat.parsed, body, plan.name)
-        except InvalidInput as error:
-            return _mistake(error)
-        item = np.array([chat_request.text])
-        try:
+            item = np.array([chat_request.text])
             answers = await ask_within_limits(self._service, {context.request_id: item}, timeout_s, context.headers)
         except InvalidInput as error:
             return _mistake(error)

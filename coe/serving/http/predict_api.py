@@ -37,6 +37,7 @@ from coe.serving.http.hugging_face_requests import BODY as TEI_BODY
 from coe.serving.http.hugging_face_requests import Inputs, InputsReader, InvalidInputs, takes_inputs
 from coe.serving.http.image_items import PictureReader, with_pictures
 from coe.serving.http.label_answers import LabelFields, label_answers
+from coe.serving.http.large_bodies import LARGE_BYTES
 from coe.serving.http.model_scores import ScoreFields, scores_of
 from coe.serving.http.parsed_items import PARTIAL, ParsedItems
 from coe.serving.http.protocol import (
@@ -215,6 +216,9 @@ def parsed_items(
     """
     if pictures is not None and pictures.is_file(body):
         return ParsedItems({next(fresh_ids): item for item in pictures.file_items(body, boundary, max_items)})
+    if len(body) > LARGE_BYTES:
+        protocol.check_objects(body, max_items)
+
     are_numbers = not is_text and records is None and (pictures is None or pictures.shape is not None)
     fits_float64 = are_numbers and dtype != "int64"
     items = BODY.check("body", parsed_json(body, with_arrays=fits_float64))["items"]

@@ -9,10 +9,12 @@ from __future__ import annotations
 import asyncio
 import json
 import math
+import re
 from collections.abc import Awaitable, Callable, Mapping, Sequence
 from contextlib import nullcontext
 from dataclasses import dataclass, field
 from functools import cached_property
+from itertools import islice
 from typing import Any
 
 import numpy as np
@@ -31,6 +33,7 @@ from coe.errors import InvalidInput, Problem
 from coe.members.token_limits import LengthGuard
 from coe.router.queries import Answers, LoadTestItems, Overloaded, QueryCost, TooMuchWork, Unanswered
 from coe.serving.http import number_arrays
+from coe.serving.http.byte_budget import ByteBudget, Claim, budget_bytes
 from coe.serving.http.large_bodies import BodyParser
 from coe.serving.live_totals import LiveTotals
 from coe.types import Access, Plan, Pool
@@ -72,12 +75,15 @@ class Service:
     """A function that describes the tiers that cannot answer, even if the router is ready."""
     clients: ClientSettings = field(default_factory=ClientSettings)
     parser: BodyParser = field(default_factory=BodyParser)
+    record_rejection: Callable[[Overloaded], None] = lambda _error: None
+    """Writes a request to the ledger that was rejected before its items were known."""
     _limit: tuple[Plan | None, int] = (None, 0)
     _records: tuple[Plan | None, RecordReader | None] = (None, None)
     _length_guard: tuple[Plan | None, LengthGuard | None] = (None, None)
 
     def __post_init__(self) -> None:
         _ = self.length_guard  # a missing tokenizer must stop the start, not the first request
+        self.budget = ByteBudget(lambda: budget_bytes(self.plan, self.access), self.record_rejection)
 
     @property
     def max_body_bytes(self) -> int:
@@ -113,15 +119,28 @@ def context_of(request: Request) -> RequestContext:
     return context
 
 
+CLAIM = "claim"
+"""The key of a POST request's `Claim` in its `state`."""
+
+
+def claim_of(request: Request) -> Claim:
+    """Return a request's part of the router's budget."""
+    claim: Claim = request.scope["state"][CLAIM]
+    return claim
+
+
 async def body_of(request: Request, service: Service) -> bytes:
-    """The body within its limit, unchanged; `Compressed` for a compressed one."""
+    """The body within its limit, unchanged; `Compressed` for a compressed one, and `Overloaded` beyond the budget."""
     headers = context_of(request).headers
     encoding = headers.get("content-encoding", "identity")
     if encoding.lower() != "identity":
         rule = "must be absent or 'identity': bodies are not decompressed"
         raise Compressed(refused("Content-Encoding", rule, encoding).problems)
+
     is_whole = BODY_IS_WHOLE in request.scope["state"]
-    return await body_within(request.receive, headers.get("content-length"), service.max_body_bytes, is_whole=is_whole)
+    announced = headers.get("content-length")
+    reserve = claim_of(request).reserve
+    return await body_within(request.receive, announced, service.max_body_bytes, reserve, is_whole=is_whole)
 
 
 def status_of(error: InvalidInput, otherwise: int) -> int:
@@ -137,28 +156,52 @@ class TooSlow(InvalidInput):
     """The body of a request did not arrive completely in time."""
 
 
-async def body_within(receive: Receive, announced: str | None, max_bytes: int, *, is_whole: bool = False) -> bytes:
+async def body_within(
+    receive: Receive,
+    announced: str | None,
+    max_bytes: int,
+    reserve: Callable[[int], None] = lambda _size: None,
+    *,
+    is_whole: bool = False,
+) -> bytes:
     """A request's body; `TooLarge` as soon as its announced or its real size is above `max_bytes`.
 
-    is_whole: all of it has arrived, and waits to be read.
+    reserve: gets the size so far. If it raises `Overloaded`, the body is discarded as it arrives, since a client that
+    is still sending would miss the response.   is_whole: all of it has arrived, and waits to be read.
 
     Raises `TooSlow` after `BODY_S`, and starlette's `ClientDisconnect` where the client has disconnected.
     """
-    if announced is not None and announced.isascii() and announced.isdigit() and int(announced[:20]) > max_bytes:
-        raise body_too_large(max_bytes, announced[:20])
+    announced_bytes = int(announced[:20]) if announced and announced.isascii() and announced.isdigit() else 0
+    check_bytes(announced_bytes, max_bytes)
+
     parts: list[bytes] = []
     size, is_read = 0, False
+
+    async def next_part() -> bytes:
+        nonlocal size, is_read
+        message = await receive()
+        if message["type"] == "http.disconnect":
+            raise ClientDisconnect
+
+        part: bytes = message.get("body", b"")
+        size += len(part)
+        if size > max_bytes:
+            raise body_too_large(max_bytes, f"at least {size}")
+        is_read = not message.get("more_body", False)
+        return part
+
     try:
         async with nullcontext() if is_whole else asyncio.timeout(BODY_S):
-            while not is_read:
-                message = await receive()
-                if message["type"] == "http.disconnect":
-                    raise ClientDisconnect
-                parts.append(message.get("body", b""))
-                size += len(parts[-1])
-                if size > max_bytes:
-                    raise body_too_large(max_bytes, f"at least {size}")
-                is_read = not message.get("more_body", False)
+            try:
+                reserve(announced_bytes)
+                while not is_read:
+                    parts.append(await next_part())
+                    reserve(size)
+            except Overloaded:
+                parts.clear()
+                while not is_read:
+                    await next_part()
+                raise
     except TimeoutError:
         raise TooSlow(Problem("body", f"must arrive within {BODY_S:g} s", f"{size} bytes")) from None
     return b"".join(parts)
@@ -186,6 +229,21 @@ def check_count(where: str, count: int, max_items: int) -> None:
     """Raise `TooLarge` for more items than the limit."""
     if count > max_items:
         raise TooLarge(Problem(where, f"must be at most {max_items} items", f"{count} items"))
+
+
+_OBJECTS_PER_ITEM = 4
+_STRING_OR_OBJECT = re.compile(rb'"(?:[^"\\]++|\\.)*+"?|(\{)', re.DOTALL)
+
+
+def check_objects(body: bytes, max_items: int) -> None:
+    """Raise `TooLarge` for JSON with far more objects than its items can have. Parsed, each takes hundreds of bytes."""
+    max_objects = _OBJECTS_PER_ITEM * (1 + max_items)
+    if body.count(b"{") <= max_objects:
+        return
+
+    objects = (match for match in _STRING_OR_OBJECT.finditer(body) if match[1])
+    if next(islice(objects, max_objects, None), None):
+        raise TooLarge(Problem("items", f"must be at most {max_items} items", f"more than {max_objects} JSON objects"))
 
 
 NUMBER_BYTES = 64

@@ -13,7 +13,7 @@ from starlette.responses import JSONResponse, Response
 from coe.errors import InvalidInput
 from coe.router.queries import Answers, Overloaded, Unanswered
 from coe.serving.http.large_bodies import LARGE_BYTES
-from coe.serving.http.protocol import Service, answer_headers, body_of, context_of, rejection_headers
+from coe.serving.http.protocol import Service, answer_headers, body_of, claim_of, context_of, rejection_headers
 from coe.serving.http.truncation import ask_within_limits
 from coe.types.records import Answer
 
@@ -72,11 +72,15 @@ async def answered(
         question = await _parse_body(form, await body_of(request, service), service)
     except InvalidInput as error:
         return refusal(error)
+    except Overloaded as error:
+        return form.overloaded(error)
 
     form = form.for_question(question)
     context = context_of(request)
     try:
-        answers = context.answers = await ask_within_limits(service, *form.asked(question), context.headers)
+        items, timeout_s = form.asked(question)
+        claim_of(request).hold_items(items.values())
+        answers = context.answers = await ask_within_limits(service, items, timeout_s, context.headers)
     except InvalidInput as error:
         return form.refusal(error)
     except Overloaded as error:

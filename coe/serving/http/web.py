@@ -15,9 +15,10 @@ from starlette.types import ASGIApp, Receive, Scope, Send
 import coe
 from coe.router.queries import Submit
 from coe.serving.http import hugging_face_api, live_page, openai_api, predict_api
+from coe.serving.http.byte_budget import ByteBudget, Claim
 from coe.serving.http.direct_routes import DirectRoutes
 from coe.serving.http.image_items import PictureReader
-from coe.serving.http.protocol import FastRoutes, Handler, Service
+from coe.serving.http.protocol import CLAIM, FastRoutes, Handler, Service
 from coe.serving.http.request_codecs import FAULT, Form
 from coe.serving.http.v2 import api as v2_api
 from coe.serving.live_totals import LiveTotals
@@ -67,6 +68,7 @@ def application(
         return next((own.form(request) for own in fast_apis if own.fast_route(path)), None)
 
     api.fast_routes = fast_route
+    api.budget = service.budget
     api.entry = guard = AccessMiddleware(
         api.answer,
         policy=policy or AccessPolicy(access, clock),
@@ -90,6 +92,7 @@ class Application(FastAPI):
     entry: ASGIApp
     """The outermost middleware; the innermost calls `answer`."""
     fast_routes: FastRoutes
+    budget: ByteBudget
     direct_routes: DirectRoutes | None
     """The same routes for a `DirectProtocol`."""
 
@@ -98,6 +101,14 @@ class Application(FastAPI):
         await self.entry(scope, receive, send)
 
     async def answer(self, scope: Scope, receive: Receive, send: Send) -> None:
+        """Handle a request, which holds its part of the budget meanwhile."""
+        claim = scope.setdefault("state", {})[CLAIM] = Claim(self.budget)
+        try:
+            await self._dispatch(scope, receive, send)
+        finally:
+            claim.release()
+
+    async def _dispatch(self, scope: Scope, receive: Receive, send: Send) -> None:
         """Handle a request by its fast route, or else with FastAPI. Exceptions are raised to the server, which logs them.
 
         HEAD is answered as GET: the server leaves out the body.

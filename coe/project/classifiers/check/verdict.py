@@ -19,6 +19,7 @@ from coe.project.classifiers.check.cheaper_model import CheaperModel
 from coe.project.classifiers.check.daily_peak import daily_peak_notes
 from coe.project.classifiers.check.fleet_notes import fleet_notes, late_replica_notes, solver_notes, standby_notes
 from coe.project.classifiers.check.gain_notes import gain_notes
+from coe.project.classifiers.check.http_path_notes import http_path_notes
 from coe.project.classifiers.check.image_notes import image_notes
 from coe.project.classifiers.check.instance_notes import find_cheaper_types, int8_notes
 from coe.project.classifiers.check.loading_memory import loading_notes
@@ -158,6 +159,7 @@ def _notes(
     yield from size_notes(plan)
     yield from late_replica_notes(plan, request)
     yield from solver_notes(plan)
+    yield from http_path_notes(project, plan, request)
     yield from gain_notes(stages, plan, request)
     yield from int8_notes(stages.plans, plan)
 

@@ -20,6 +20,9 @@ from contextlib import ExitStack, contextmanager
 from dataclasses import dataclass, replace
 from functools import cached_property, partial
 
+from coe.cluster.node_use import spreading_warning
+from coe.cluster.pending import deployment_states
+from coe.cluster.serve_state import application_details
 from coe.deploy import service
 from coe.deploy.blueprint import Blueprint
 from coe.deploy.cancellation import cancellable
@@ -57,6 +60,7 @@ from coe.project.rollout import packages
 from coe.project.running import Where
 from coe.project.stop_requests import watch_requests
 from coe.serving.app import CascadeArgs
+from coe.serving.inventory import read_nodes
 from coe.types import Plan, Pool
 from coe.utils.capabilities import warn_of_public_apis
 
@@ -78,6 +82,11 @@ class PackagedPlan:
     def verify(self, application: str, notify: Notify) -> None:
         """Query the deployed models, and raise `Unavailable` if they fail."""
         verify_service(self.source, self.target, self.samples, application, self.entrance, notify)
+
+        if not self.target.is_local and self.source.file.service.scaling is None:
+            deployments = deployment_states(application_details().get(application, {}))
+            if warning := spreading_warning(self.target.plan, deployments, read_nodes()):
+                notify(warning)
 
 
 @contextmanager

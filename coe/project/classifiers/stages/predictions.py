@@ -9,7 +9,6 @@ from __future__ import annotations
 
 import functools
 import json
-import time
 from collections.abc import Callable, Iterable, Iterator, Mapping
 from contextlib import suppress
 from dataclasses import replace
@@ -52,8 +51,6 @@ from coe.utils.progress import UnevenStep
 from coe.utils.release import release_id
 
 REVISIONS_FILE = "revisions.json"
-CHECKPOINT_INTERVAL_S = 5.0
-"""While models run, the finished ones' predictions are stored at most this often."""
 INSPECTED_ROWS = 100
 """The number of rows that are searched for zeros."""
 
@@ -304,20 +301,16 @@ class Predictions:
     def _checkpointer(
         self, reused: PredictionTable | None, fingerprints: Mapping[str, str]
     ) -> Callable[[PredictionTable], None]:
-        """Return a callback that stores each finished model's predictions, so that an interrupted run can resume.
+        """Return a callback that stores the predictions so far after each hosted model, so that none is paid twice.
 
-        Fast models are stored together with the next slow one.
+        Local models that are slow store their own outputs, in `RowOutputs`.
         """
         tables = [] if reused is None else [reused]
-        last_stored_s = time.monotonic()
 
         def checkpoint(finished: PredictionTable) -> None:
-            nonlocal tables, last_stored_s
             tables.append(finished)
-            if time.monotonic() - last_stored_s >= CHECKPOINT_INTERVAL_S:
-                tables = [functools.reduce(PredictionTable.beside, tables)]
-                self._store(tables[0], fingerprints)
-                last_stored_s = time.monotonic()
+            if self._students.pool.member(finished.members[0]).traits.is_api:
+                self._store(functools.reduce(PredictionTable.beside, tables), fingerprints)
 
         return checkpoint
 

@@ -12,6 +12,7 @@ from coe.data.labels import in_yaml
 from coe.errors import InvalidInput, Problem
 from coe.project.by_class import AUTO, is_balanced, named
 from coe.project.classifiers.stages.distillation import Distillation
+from coe.project.classifiers.stages.http_path import http_path
 from coe.project.classifiers.stages.inputs import Inputs, promise_settings
 from coe.project.classifiers.stages.long_texts import with_certified_length
 from coe.project.classifiers.stages.payloads import payload_of, query_size
@@ -24,7 +25,6 @@ from coe.types import BEST, Sites, Workload
 from coe.types.loads import LoadCurve
 from coe.types.tables import PredictionTable
 from coe.types.workloads import Payload
-from coe.utils import capabilities
 
 
 class Requirements:
@@ -74,7 +74,7 @@ class Requirements:
 
         changes: dict[str, object] = {
             "router_s_per_query": file.service.router_time,
-            "http_path": capabilities.http_path(),
+            "http_path": http_path(),
             "rejects_degraded": file.service.degraded == "reject",
             "waits_for_slow_calls": file.service.slow_calls == "wait",
             "restarts_hung_replicas": file.service.hung_calls == "restart",

@@ -17,6 +17,7 @@ import coe
 from coe.data import tensor_bytes
 from coe.errors import InvalidInput
 from coe.router.queries import Overloaded, TooMuchWork, Unanswered
+from coe.serving.http.byte_budget import Claim
 from coe.serving.http.protocol import (
     Service,
     TooLarge,
@@ -160,13 +161,17 @@ class V2Rpc:
     ) -> tuple[Message, dict[str, str]]:
         model = self._models.now
         header_s = asked_timeout_s(metadata.get("x-request-timeout-ms"))
-        request = await self._service.parser.parsed(
-            parsed, body, model, self._fresh_ids, self._service.access.max_items
-        )
+        claim = Claim(self._service.budget)
         try:
+            claim.reserve(len(body))
+            max_items = self._service.access.max_items
+            request = await self._service.parser.parsed(parsed, body, model, self._fresh_ids, max_items)
             answers = await ask_within_limits(self._service, request.items, min(request.timeout_s, header_s), metadata)
         except Overloaded as refusal:
             raise Failed(503, str(refusal), rejection_headers(refusal)) from None
+        finally:
+            claim.release()
+
         context.answers = answers
         if not all(isinstance(answer, Answer) for answer in answers):
             raise Failed(503, tensors.unanswered(answers), answer_headers(answers))
