@@ -133,7 +133,7 @@ VARIABLES = {
     "COE_TRACEBACK": "If set, an unexpected error prints its traceback.",
     "COE_CPU_SHARE": "Set it to `1` before `ray start` on nodes whose GPUs are only declared, to run their "
     "models on the CPU.",
-    "COE_PRIVATE_APIS": "`0` forbids the private APIs of Ray and uvicorn, and `1` uses them on untested versions of Ray.",
+    "COE_PRIVATE_APIS": "`0` forbids the private APIs of Ray and uvicorn, and `1` uses them on an untested Ray.",
     "RAY_ADDRESS": "The Ray cluster to connect to.",
     "REDIS_PASSWORD": "The password of `service.redis`.",
     "NO_COLOR": "If set, output has no colors.",
