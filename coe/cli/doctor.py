@@ -72,7 +72,7 @@ def _planned_nodes() -> tuple[Plan | None, list[Offer]]:
     from coe.project.classifiers.deployment_record import RECORD_FILE, DeploymentRecord
     from coe.project.folder import ProjectFolder
     from coe.project.offers import named_offers
-    from coe.project.on_cluster import last_served
+    from coe.project.served_plan import last_served
     from coe.storage import files
 
     served = None
@@ -89,7 +89,8 @@ def _print_if_outdated(project: ProjectFolder | None) -> None:
     """Print a notice if the project is being served, and its files have changed since."""
     from coe.errors import Unavailable
     from coe.project.deployed_files import outdated_notice
-    from coe.project.on_cluster import collect, last_served
+    from coe.project.on_cluster import collect
+    from coe.project.served_plan import last_served
 
     plan = None if project is None else last_served(project.cache)
     if project is None or plan is None or not outdated_notice(project, plan):

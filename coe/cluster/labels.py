@@ -28,8 +28,6 @@ CPU_SHARE_ENV = "COE_CPU_SHARE"
 CALL_S_ENV = "COE_CALL_S"
 """Fixed seconds of every call on a simulated node."""
 
-SERVERS_FOLDER = "/home/ray/servers"
-"""The Python environment of language-model servers on nodes of the cluster files; its programs come first for them."""
 
 MAX_MESSAGE_BYTES = 512 * 2**20
 

@@ -17,7 +17,6 @@ from packaging.requirements import InvalidRequirement, Requirement
 from packaging.specifiers import SpecifierSet
 from packaging.utils import canonicalize_name
 
-from coe.cluster.labels import SERVERS_FOLDER
 from coe.cost.gpu_builds import choose_build, common_build
 from coe.cost.gpu_table import Accelerator
 from coe.deploy.contents import LOCK, REQUIREMENTS
@@ -26,6 +25,7 @@ from coe.deploy.node_groups import FOLDER, ClusterSetup, cluster_name
 from coe.deploy.package import IN_IMAGE, NOT_CONTENT
 from coe.deploy.wheel import WHEEL
 from coe.errors import InvalidInput, Problem
+from coe.servers.command import SERVERS_FOLDER
 from coe.types.servers import AnyPlan
 from coe.utils import capabilities
 from coe.utils.release import installed_version

@@ -583,3 +583,8 @@ def _format_start_time(created_s: float, boot_s: float) -> str:
 def _started(pid: int) -> str:
     """Start time of a child that was just started; empty where it has already ended."""
     return next((p.started for p in _all_processes() if p.pid == pid), "")
+
+
+def fleet_here(*offers: Offer) -> Fleet:
+    """One node of each offer, at the full speed of this machine; the first is the head."""
+    return Fleet(name="this-machine", nodes=tuple(FleetNode(offer=offer, count=1, cpu_share=1.0) for offer in offers))

@@ -17,8 +17,8 @@ from coe.deploy.package import USE_BUCKET, add_files, is_too_large, publish, sta
 from coe.errors import Command, InvalidInput, Problem
 from coe.members.checks.self_check import NO_SAMPLES, Samples
 from coe.project.captured_data import check_captures
+from coe.project.code_packages import STAGED, travelling
 from coe.project.folder import ProjectFolder, announce
-from coe.project.rollout import STAGED, travelling
 from coe.project.server_speeds import command_of
 from coe.storage import files
 from coe.types import BearerTokens, Offer, Plan

@@ -26,7 +26,7 @@ from coe.members.remote import is_uri, resolved
 from coe.members.shorthand import member_from
 from coe.project.cache import digest, file_digest
 from coe.project.file import ProjectFile
-from coe.project.served_entries import files_fingerprint
+from coe.servers.command import files_fingerprint
 from coe.storage import files
 from coe.types import Member
 from coe.types.servers import is_served

@@ -22,13 +22,11 @@ from coe.ledger.part import PLAN
 from coe.ledger.unwritten import UNWRITTEN
 from coe.project.deployed_files import outdated_notice
 from coe.project.folder import service_name
-from coe.project.layout import LEDGER as LEDGER
-from coe.project.layout import SERVICES
+from coe.project.layout import LEDGER, SERVICES
 from coe.project.ledgers import read_store_index
 from coe.project.retention import expire_samples
 from coe.project.running import running
-from coe.project.served_plan import SERVED as SERVED
-from coe.project.served_plan import last_served as last_served
+from coe.project.served_plan import PAST, SERVED, last_served
 from coe.project.services import add_to_index, on_nodes, read_index
 from coe.storage import files
 from coe.storage.permissions import private_folder, private_mode
@@ -39,9 +37,6 @@ if TYPE_CHECKING:
     from coe.project.folder import ProjectFolder
 
 log = logging.getLogger("coe")
-
-PAST = "served"
-"""The folder of every plan that was ever served: ledgers name theirs."""
 
 
 @dataclass(frozen=True)

@@ -2,9 +2,7 @@
 
 from __future__ import annotations
 
-import hashlib
 import json
-import os
 from collections.abc import Collection, Iterator, Mapping
 from pathlib import Path
 from typing import TYPE_CHECKING, Any
@@ -14,7 +12,7 @@ from coe.errors import InvalidInput, Problem, Unavailable, did_you_mean
 from coe.gateway.config import GatewayConfig
 from coe.project.cache import digest
 from coe.project.file import FILE
-from coe.servers.command import Command, command_problems, named_files
+from coe.servers.command import Command, command_problems, files_fingerprint
 from coe.storage import files
 from coe.types import TokenPrice
 from coe.types.servers import ServedModel, ServerPlan, is_served
@@ -27,7 +25,6 @@ OF_THE_GATEWAY = ("openai", "set", "drop", "timeout_s")
 SERVED_PLAN = "served-servers.yaml"
 """The file of the plan that is in service."""
 TOKEN_ENV = "COE_TOKEN"
-SAMPLES, SAMPLE_BYTES = 64, 2**16
 
 
 def served_model(name: str, form: Mapping[str, Any]) -> ServedModel:
@@ -75,19 +72,6 @@ def hosted_prices(forms: Mapping[str, Any]) -> dict[str, TokenPrice]:
     """Model -> the price at a provider that its entry gives."""
     models = {name: served_model(name, form) for name, form in forms.items() if is_served(form)}
     return {name: model.hosted for name, model in models.items() if model.hosted is not None}
-
-
-def files_fingerprint(folder: Path, command: str) -> str:
-    """The fingerprint of these. Of a file above 4 MiB it has the size and evenly spread samples, since weights are large."""
-    found = hashlib.sha256()
-    for named in (folder / name for name in named_files(folder, command)):
-        for path in sorted(filter(Path.is_file, named.iterdir())) if named.is_dir() else [named]:
-            size = path.stat().st_size
-            found.update(f"{path.name} {size}".encode())
-            with path.open("rb") as file:
-                for start in range(0, size, max(SAMPLE_BYTES, size // SAMPLES)):
-                    found.update(os.pread(file.fileno(), SAMPLE_BYTES, start))
-    return found.hexdigest()[:16]
 
 
 def rent_usd_per_hour(plan: ServerPlan, model: str) -> float:

@@ -8,6 +8,8 @@ from coe.storage import files
 from coe.types import Plan
 
 SERVED = "served-plan.yaml"
+PAST = "served"
+"""The folder of every plan that was ever served: ledgers name theirs."""
 
 
 def last_served(cache: ProjectCache) -> Plan | None:

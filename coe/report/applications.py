@@ -14,9 +14,9 @@ from typing import Self
 import numpy as np
 
 from coe.cost.fees import deployment_placements
+from coe.cost.peaks import calls_per_query, recent_max
 from coe.report import formatting
 from coe.report.replay import SteppedLoad, recent_min
-from coe.router.scaling import calls_per_query, recent_max
 from coe.types import FloatArray, Plan
 from coe.types.hardware import RunningServers, ServerScaling
 from coe.types.loads import LoadCurve

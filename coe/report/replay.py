@@ -17,7 +17,7 @@ from typing import NamedTuple, Self
 
 import numpy as np
 
-from coe.router.scaling import peak_load, recent_max
+from coe.cost.peaks import peak_load, recent_max
 from coe.types import FloatArray, IntArray, Scaling
 from coe.types.loads import LoadCurve, RentSteps
 

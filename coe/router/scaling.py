@@ -17,7 +17,7 @@ from bisect import bisect_right
 from collections import deque
 from collections.abc import Mapping, Sequence
 from dataclasses import dataclass
-from typing import NamedTuple, TypeVar
+from typing import NamedTuple
 
 import numpy as np
 
@@ -31,6 +31,7 @@ from coe.cost.node_room import (
     replicas_lost_to_head,
     usable_gib,
 )
+from coe.cost.peaks import calls_per_query
 from coe.router.overflow import DeploymentLoad, fill_in_order
 from coe.types import SURVIVING_UTILISATION, FloatArray, IntArray, Offer, Placement, Plan, RouterPlacement, Scaling
 from coe.types.hardware import ALWAYS_PAID
@@ -44,8 +45,6 @@ USD_TOLERANCE = 1e-9
 _NOISE_FACTOR = 1.1
 _MAX_REPLICAS = 10_000
 """The limit for a cost ceiling that is too high to be one."""
-
-_Series = TypeVar("_Series", FloatArray, IntArray)
 
 
 class Bounds(NamedTuple):
@@ -339,11 +338,6 @@ def whole_work_per_query_s(plan: Plan, placement: Placement) -> float:
     return calls_per_query(plan, placement.member) * placement.full_s / placement.batch_size
 
 
-def calls_per_query(plan: Plan, member: str) -> float:
-    """Return a model's planned share of the queries. As in the planner, it is at least half a row of the sample."""
-    return max(plan.stats.calls[member], 1 / (2 * plan.stats.items))
-
-
 @dataclass(frozen=True)
 class Sizing:
     """The rule that converts a deployment's work to replicas.
@@ -468,34 +462,6 @@ def replicas_for_load(plan: Plan, placement: Placement, rate_per_s: FloatArray |
     work = work_for_load(plan, placement, rate_per_s, scaling)
     bounds = replica_bounds(plan, placement, scaling)
     return np.clip(replicas_for_work(plan, placement, work, scaling), bounds.minimum, bounds.maximum)
-
-
-def peak_load(rate_per_s: FloatArray, step_s: float, scaling: Scaling) -> FloatArray:
-    """Return, for each step of a load trace, the highest load of the peak window that ends with that step.
-
-    The service acts on a rise about `look_back_s + upscale_delay_s` after it begins. That lag is not included.
-
-    Args:
-        rate_per_s: The mean load in consecutive steps.
-        step_s: The length of a step, typically one minute.
-        scaling: The peak window.
-    """
-    steps = max(1, math.ceil(scaling.effective_peak_window_s / step_s - _TOLERANCE_S))
-    return recent_max(np.asarray(rate_per_s, dtype=np.float64), steps - 1)
-
-
-def recent_max(values: _Series, steps: int) -> _Series:
-    """Return the largest value of each step and the `steps` before it."""
-    window = min(steps + 1, len(values))
-    largest = values.copy()
-
-    # Each pass up to doubles the number of steps that an entry covers.
-    covered = 1
-    while covered < window:
-        shift = min(covered, window - covered)
-        largest[shift:] = np.maximum(largest[shift:], largest[:-shift])
-        covered += shift
-    return largest
 
 
 def replicas_for(work_s_per_s: float) -> int:

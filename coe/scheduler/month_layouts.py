@@ -21,11 +21,12 @@ import numpy as np
 
 from coe.cost.model import SECONDS_PER_HOUR
 from coe.cost.node_room import model_vcpus
+from coe.cost.peaks import recent_max
 from coe.planner.candidates import Candidate, PlacedCandidate, is_valid_without_slo, routers_needed_for, with_routers
 from coe.planner.columns import Column
 from coe.planner.packing import on_cheapest_nodes
 from coe.report.replay import SteppedLoad
-from coe.router.scaling import Sizing, recent_max
+from coe.router.scaling import Sizing
 from coe.scheduler.month_choices import ANY_BATCH_SIZE, HOSTED_POOL, Choice, ModelChoices, Site
 from coe.scheduler.queueing import Pool
 from coe.types import SURVIVING_UTILISATION, BoolArray, FloatArray, IntArray, Offer, Scaling

@@ -17,6 +17,7 @@ import numpy as np
 from coe.cost.capacity import expected_batch, service_s, tier_latency_s
 from coe.cost.item_work import planned_profiles
 from coe.cost.model import price_factor
+from coe.cost.peaks import calls_per_query
 from coe.cost.shared_replicas import placement_profile, shared_models
 from coe.planner.batch_sizes import interpolate_profile
 from coe.planner.candidates import PlanningInputs
@@ -24,7 +25,6 @@ from coe.planner.columns import Column, node_columns
 from coe.planner.pins import allowed_columns
 from coe.router.scaling import (
     Sizing,
-    calls_per_query,
     fits_beside_router,
     nodes_for_replicas,
     replica_bounds,

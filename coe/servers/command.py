@@ -9,6 +9,7 @@ No shell runs it. Quotes, continued lines, comments, leading ``NAME=value``, ``$
 
 from __future__ import annotations
 
+import hashlib
 import os
 import re
 import shlex
@@ -19,6 +20,8 @@ from pathlib import Path, PurePath
 
 from coe.errors import Problem
 
+SERVERS_FOLDER = "/home/ray/servers"
+"""The Python environment of language-model servers on nodes of the cluster files; its programs come first for them."""
 PLACEHOLDERS = ("port", "host", "key", "gpus", "cpus", "memory_share")
 _NAMED_BY = ("--served-model-name", "--alias", "-a", "--model", "--model-path", "--model-id", "-hf", "serve")
 """The words after which servers have their model's name; the first that is there counts."""
@@ -109,3 +112,19 @@ def command_problems(where: str, text: str, env: Mapping[str, str]) -> Iterator[
         yield Problem(where, "must use the API key that coe assigns to each server", remedy="write --api-key {key}")
     if "CUDA_VISIBLE_DEVICES" in command.env:
         yield Problem(where, "must let Ray assign the GPUs", "CUDA_VISIBLE_DEVICES", "write gpus: 1 instead")
+
+
+SAMPLES, SAMPLE_BYTES = 64, 2**16
+
+
+def files_fingerprint(folder: Path, command: str) -> str:
+    """Return a digest of the `named_files`. Weights are large, so a file above 4 MiB is only sampled."""
+    found = hashlib.sha256()
+    for named in (folder / name for name in named_files(folder, command)):
+        for path in sorted(filter(Path.is_file, named.iterdir())) if named.is_dir() else [named]:
+            size = path.stat().st_size
+            found.update(f"{path.name} {size}".encode())
+            with path.open("rb") as file:
+                for start in range(0, size, max(SAMPLE_BYTES, size // SAMPLES)):
+                    found.update(os.pread(file.fileno(), SAMPLE_BYTES, start))
+    return found.hexdigest()[:16]

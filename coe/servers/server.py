@@ -15,10 +15,9 @@ from pathlib import Path
 
 import psutil
 
-from coe.cluster.labels import SERVERS_FOLDER
 from coe.cluster.ports import listed_ports
 from coe.errors import Unavailable
-from coe.servers.command import Command
+from coe.servers.command import SERVERS_FOLDER, Command
 from coe.servers.gpus import VISIBLE_ENV, given_cards
 from coe.servers.output import Output
 from coe.servers.probe import Probe, token_counters

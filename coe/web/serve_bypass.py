@@ -9,14 +9,23 @@ import asyncio
 import logging
 import os
 from functools import cached_property
-from typing import ClassVar, Protocol
+from typing import TYPE_CHECKING, ClassVar, Protocol
 
 from starlette.requests import ClientDisconnect
 from starlette.types import ASGIApp, Receive, Scope, Send
 
+from coe.errors import Unavailable
 from coe.utils import private_api
 from coe.web.request_context import SERVE_SENDS_ID
-from coe.web.web_server import TRUSTED_ENV, BufferedProtocol
+from coe.web.web_server import BODY_IS_WHOLE, TRUSTED_ENV, BufferedTransport
+
+if TYPE_CHECKING:
+    from coe.utils.private_api import HttpToolsProtocol
+else:
+    try:
+        from coe.utils.private_api import HttpToolsProtocol
+    except Unavailable:
+        HttpToolsProtocol = asyncio.Protocol  # the subclasses then fail their probe
 
 log = logging.getLogger("coe.router")
 
@@ -94,6 +103,19 @@ class ServeBypass:
         except Exception:
             log.exception("%s %s failed", scope["method"], scope["path"])  # Serve silences uvicorn's log
             raise
+
+
+class BufferedProtocol(HttpToolsProtocol):
+    """uvicorn's own protocol over a `BufferedTransport`."""
+
+    def connection_made(self, transport: asyncio.Transport) -> None:  # type: ignore[override]
+        """asyncio: a client has connected."""
+        super().connection_made(BufferedTransport(transport, self.loop))  # type: ignore[arg-type]
+
+    def on_message_complete(self) -> None:
+        """httptools: the body has arrived."""
+        super().on_message_complete()
+        self.scope["state"][BODY_IS_WHOLE] = True
 
 
 class ServeProtocol(BufferedProtocol):

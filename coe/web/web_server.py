@@ -9,17 +9,7 @@ from __future__ import annotations
 import asyncio
 import gc
 import os
-from typing import TYPE_CHECKING, Any
-
-from coe.errors import Unavailable
-
-if TYPE_CHECKING:
-    from coe.utils.private_api import HttpToolsProtocol
-else:
-    try:
-        from coe.utils.private_api import HttpToolsProtocol
-    except Unavailable:
-        HttpToolsProtocol = asyncio.Protocol  # the subclasses then fail their probe
+from typing import Any
 
 ALLOCATIONS = 20_000
 """New objects between two collections of the youngest generation; more than a few hundred requests in flight need."""
@@ -57,19 +47,6 @@ BODY_S = 30.0
 """Seconds in which a body must arrive: a slow sender occupies one of the connections."""
 BODY_IS_WHOLE = "body_is_whole"
 """Key in a request's `state`, which is there once all of its body has arrived: then nobody has to watch the time."""
-
-
-class BufferedProtocol(HttpToolsProtocol):
-    """uvicorn's own protocol over a `BufferedTransport`."""
-
-    def connection_made(self, transport: asyncio.Transport) -> None:  # type: ignore[override]
-        """asyncio: a client has connected."""
-        super().connection_made(BufferedTransport(transport, self.loop))  # type: ignore[arg-type]
-
-    def on_message_complete(self) -> None:
-        """httptools: the body has arrived."""
-        super().on_message_complete()
-        self.scope["state"][BODY_IS_WHOLE] = True
 
 
 TRUSTED_ENV = "FORWARDED_ALLOW_IPS"

@@ -15,13 +15,14 @@ import pytest
 import yaml
 from ray.util import accelerators as in_ray
 
-from coe.cluster.labels import ACCELERATOR_LABEL, SERVERS_FOLDER
+from coe.cluster.labels import ACCELERATOR_LABEL
 from coe.deploy.manifests.cloud_access import AWS_ACCESS, AWS_IMAGE
 from coe.deploy.manifests.cluster_files import DRIVER, cluster_files
 from coe.errors import InvalidInput
 from coe.members.devices.assignment import LEAST_DRIVER
 from coe.project.servers.plan import server_plan
 from coe.project.servers.serve_config import serve_file
+from coe.servers.command import SERVERS_FOLDER
 from coe.types import Member, Plan
 from tests.support import server_plan_case
 from tests.support.fleet_case import MEMBERS, SETUP, aws_plan, gcp_plan, small_plan, snapshot

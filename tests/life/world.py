@@ -36,6 +36,7 @@ from coe.project import lock, on_cluster, services
 from coe.project.classifiers import service_record
 from coe.project.classifiers.live import recertify
 from coe.project.classifiers.serve import bench
+from coe.project.served_plan import last_served
 from coe.router.queries import LoadTestItems, MemberReply
 from coe.serving.active_plan import ActivePlan
 from coe.serving.app import CascadeArgs
@@ -297,7 +298,7 @@ class World:
 
     def _fetch_ledger(self, project, *_) -> on_cluster.Found:
         on_cluster._from_this_machine(project)
-        if self.cluster.plan not in (None, on_cluster.last_served(project.cache)):
+        if self.cluster.plan not in (None, last_served(project.cache)):
             on_cluster.remember(project.cache, self.cluster.plan)
         return on_cluster.Found(f"http://{ADDRESS}")
 

@@ -16,8 +16,8 @@ from coe.data.records import RecordReader
 from coe.members.base import make_runner
 from coe.members.code import fingerprint
 from coe.members.predict import answered
+from coe.project.code_packages import travelling
 from coe.project.folder import ProjectFolder
-from coe.project.rollout import travelling
 from coe.serving.http.predict_api import parsed_items
 
 

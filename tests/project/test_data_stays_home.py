@@ -22,7 +22,7 @@ from sklearn.neighbors import KNeighborsClassifier
 import coe
 from coe.deploy.local_cluster import free_port
 from coe.ledger.input_sample import InputSampler
-from coe.project import rollout
+from coe.project import code_packages
 from coe.project.classifiers.deployable import deployable
 from coe.project.classifiers.scoring.inputs import ScoreOptions, ScoringProject
 from coe.project.classifiers.serve.check_samples import sample_files
@@ -158,11 +158,11 @@ def publish_everything(folder, outside, monkeypatch):
     def upload(package):
         return shutil.make_archive(str(outside / f"upload-{len(list(outside.glob('upload-*')))}"), "zip", package)
 
-    monkeypatch.setattr(rollout, "upload", upload)
+    monkeypatch.setattr(code_packages, "upload", upload)
     project = coe.open(folder)
     plan = project.plan()
     samples = sample_files(deployable(project), plan, print)
-    code = rollout.packages(project, "cluster", file_references(plan), print, samples)
+    code = code_packages.packages(project, "cluster", file_references(plan), print, samples)
 
     served = [project_serve_config(deployable(project), plan, "cluster", code), record_schema(plan.pool.columns)]
     (outside / "served.json").write_text(json.dumps(served))
@@ -299,16 +299,16 @@ def test_captured_data_is_named_and_obeys_the_ignore_file(notebook, tmp_path, mo
     assert f"{pickle} holds {capture}" in notebook[1]
 
     refusal = attempt(folder, "plan", "--write", tmp_path / "cluster")
-    monkeypatch.setattr(rollout, "upload", pytest.fail)
+    monkeypatch.setattr(code_packages, "upload", pytest.fail)
     project = coe.open(folder)
     with pytest.raises(coe.InvalidInput, match="is not deployed"):
-        rollout.packages(project, "cluster", file_references(project.plan()), print)
+        code_packages.packages(project, "cluster", file_references(project.plan()), print)
 
     assert (refusal.exit_code, os.listdir(tmp_path)) == (2, [])
     assert capture in " ".join(refusal.error.split())
     assert f"`!{pickle}`" in refusal.error
     assert STORED not in refusal.stderr + notebook[1]
-    assert rollout.packages(project, "local", file_references(project.plan()), print)
+    assert code_packages.packages(project, "local", file_references(project.plan()), print)
 
     for patterns in (f"saved-data/\n!{pickle}", f"!{pickle}"):
         (folder / ".coeignore").write_text(patterns)
@@ -358,7 +358,7 @@ def test_uploads_leave_out_a_model_outside_the_plan(tmp_path, files, uploaded):
     models = {"small": {"transformers": "adapter"}, "base": {"transformers": "base"}, "other": "other.onnx"}
     (tmp_path / "coe.yaml").write_text(yaml.safe_dump({"models": models}))
 
-    contents = rollout.travelling(coe.open(tmp_path), ["adapter", "models:small"])
+    contents = code_packages.travelling(coe.open(tmp_path), ["adapter", "models:small"])
 
     assert others & {path.as_posix() for path in contents.travelling} == uploaded
 
@@ -388,7 +388,7 @@ def test_a_running_service_shows_no_mark_in_its_packages_pages_and_reports(tmp_p
 
 
 def uploaded_images(project):
-    contents = rollout.travelling(project, ["models:large"])
+    contents = code_packages.travelling(project, ["models:large"])
     return {path.as_posix() for path in contents.travelling if path.suffix == ".jpg"}
 
 

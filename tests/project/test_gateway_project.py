@@ -289,7 +289,7 @@ def test_a_client_that_no_gateway_knows_cannot_be_forgotten(tmp_path: Path, caps
 
 @pytest.mark.slow
 def test_the_file_of_a_key_is_never_packed(tmp_path: Path) -> None:
-    from coe.project.rollout import travelling
+    from coe.project.code_packages import travelling
 
     model = "{openai: gpt-5.5, key: ./azure.txt}"
     (tmp_path / "coe.yaml").write_text(f"models: {{a: {model}, b: {model}}}\nroutes: {{r: {{ask: [a], else: b}}}}\n")

@@ -11,9 +11,9 @@ import pytest
 
 from coe.errors import InvalidInput
 from coe.ledger import write_ledger
+from coe.project.code_packages import not_served
 from coe.project.folder import ProjectFolder
 from coe.project.load.curve import project_load
-from coe.project.rollout import not_served
 from coe.project.traces import read_trace
 from coe.storage.versioned import write_fields
 from coe.types.records import Answer, NodeSpan

@@ -9,7 +9,8 @@ from coe.cost import machines
 from coe.cost.machines import MODELS_HERE
 from coe.ledger import write_ledger
 from coe.project.classifiers.bills import ESTIMATED, ESTIMATED_PRICE, past_bills
-from coe.project.on_cluster import LEDGER, remember
+from coe.project.layout import LEDGER
+from coe.project.on_cluster import remember
 from coe.report.views.text import render_text
 from tests.report.records_case import record_hour, shared_plan
 from tests.support import factories

@@ -20,11 +20,11 @@ from coe.project.gateway import deployment as routes_deployment
 from coe.project.gateway.config import gateway_config
 from coe.project.identity import Intent, resolve_service
 from coe.project.layout import STATE
-from coe.project.on_cluster import SERVED
 from coe.project.opening import kind_of
 from coe.project.other_applications import find_place
 from coe.project.rollout import service_of
 from coe.project.running import RunningService
+from coe.project.served_plan import SERVED
 from coe.project.shared_serve import join_serve
 from coe.project.shutdown import down
 from coe.storage import files

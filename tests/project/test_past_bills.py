@@ -19,7 +19,9 @@ from coe.project.classifiers import bills
 from coe.project.classifiers.bills import past_bills
 from coe.project.classifiers.serve import bench
 from coe.project.file import ServiceSettings
-from coe.project.on_cluster import LEDGER, SERVED, remember
+from coe.project.layout import LEDGER
+from coe.project.on_cluster import remember
+from coe.project.served_plan import SERVED
 from coe.report.types import Report
 from coe.report.views.text import render_history
 from coe.types import Plan

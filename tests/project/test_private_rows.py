@@ -21,7 +21,7 @@ from coe.project.classifiers.deployable import deployable
 from coe.project.classifiers.serve import sample_origin
 from coe.project.classifiers.serve.check_samples import sample_files
 from coe.project.classifiers.serve.serve_config import write_cluster_files
-from coe.project.rollout import packages
+from coe.project.code_packages import packages
 from coe.serving.model_loading import check_outputs, loaded
 from coe.storage.permissions import are_public
 from coe.utils import private_api

@@ -18,9 +18,9 @@ from coe.project.folder import ProjectFolder
 from coe.project.history import SAMPLES, History, Release, pin_notice, read_history, write_history
 from coe.project.identity import Identity
 from coe.project.layout import STATE
-from coe.project.on_cluster import SERVED
 from coe.project.release_files import store_text, stored_path
 from coe.project.running import RunningService
+from coe.project.served_plan import SERVED
 from coe.project.services import Service, add_to_index, naming_application, read_index
 from coe.storage import files
 from tests.project.stand_in_cluster import use_head_folder

@@ -10,7 +10,7 @@ import yaml
 
 import coe
 from benchmarks.classifiers.virtual_service import VirtualService, write_project
-from coe.project import history, release_files, rollout
+from coe.project import code_packages, history, release_files
 from coe.project.classifiers.stages.pipeline import Stages
 from coe.project.layout import STATE
 from tests.journeys.commands import attempt, run
@@ -362,7 +362,7 @@ def test_a_students_training_record_is_left_out_only_with_retraining(shop, histo
     for name in ("model.skops", "student.json"):
         (shop / "coe-students/mlp" / name).write_text("{}")
 
-    contents = rollout.travelling(coe.open(shop), ["coe-students/mlp/model.skops", "score_models:large"])
+    contents = code_packages.travelling(coe.open(shop), ["coe-students/mlp/model.skops", "score_models:large"])
 
     record = [] if history_rows else ["student.json"]
     assert sorted(path.name for path in contents.travelling) == ["model.skops", MODELS, *record]

@@ -28,7 +28,8 @@ from uvicorn.server import ServerState
 from coe.cluster.nodes import HEAD
 from coe.utils import private_api as api
 from coe.utils import private_controller
-from coe.web.web_server import TRUSTED_ENV, BufferedProtocol
+from coe.web.serve_bypass import BufferedProtocol
+from coe.web.web_server import TRUSTED_ENV
 
 RAY_FOLDER = Path(ray.__file__).parent
 CLIENT = "ray.serve._private.client:ServeControllerClient"

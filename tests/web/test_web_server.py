@@ -19,8 +19,8 @@ from starlette.types import ASGIApp, Receive, Scope, Send
 
 from coe.web.protocol_probe import tune_web_server
 from coe.web.request_context import SERVE_SENDS_ID
-from coe.web.serve_bypass import ServeBypass, ServeProtocol
-from coe.web.web_server import BufferedProtocol, BufferedTransport
+from coe.web.serve_bypass import BufferedProtocol, ServeBypass, ServeProtocol
+from coe.web.web_server import BufferedTransport
 
 LONG = "x" * 3_000_000
 

@@ -14,8 +14,10 @@ from coe.project.classifiers.serve.local_plan import is_local
 from coe.project.classifiers.serve.plan_files import find_plan_file
 from coe.project.classifiers.stages.stored_baseline import baseline_solver
 from coe.project.history import pin_notice
+from coe.project.layout import LEDGER
 from coe.project.ledgers import fetch_from_store
-from coe.project.on_cluster import LEDGER, SERVED, collect, other_services_notice
+from coe.project.on_cluster import collect, other_services_notice
+from coe.project.served_plan import SERVED
 from coe.report import formatting
 from coe.report.findings.notes import cluster_notes
 from coe.report.money import dollars

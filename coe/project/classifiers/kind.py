@@ -272,7 +272,7 @@ class Classifiers(ProjectKind):
     def report(self, options: ReportOptions) -> Output:
         from coe.project.classifiers.bills import past_bills, report
         from coe.project.classifiers.scoring.records import job_report, jobs_of
-        from coe.project.on_cluster import SERVED
+        from coe.project.served_plan import SERVED
         from coe.report.views.text import render_brief, render_history, render_text
 
         # A project that has only scored files reports on those jobs.

@@ -30,10 +30,11 @@ from coe.project.folder import Notify, ProjectFolder, locked, service_name
 from coe.project.history import HISTORY_VERSION, SAMPLES, History, Release, read_history, write_history
 from coe.project.layout import LAST_PIN
 from coe.project.ledgers import index_in_store, read_from_store, read_store_index, write_to_store
-from coe.project.on_cluster import SERVED, follow_environment, recall_named_service
+from coe.project.on_cluster import follow_environment, recall_named_service
 from coe.project.release_files import is_stored, store_file, stored_path
 from coe.project.rounds import Rounds, merge_rounds, read_rounds
 from coe.project.running import running
+from coe.project.served_plan import SERVED
 from coe.project.services import Service, ServiceIndex, add_to_index, on_nodes, read_index
 from coe.project.stop_requests import describe_process
 from coe.storage import files

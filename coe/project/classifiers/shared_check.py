@@ -16,8 +16,9 @@ from coe.project.classifiers.service_record import is_record_open, shared_record
 from coe.project.classifiers.shared_results import collect_results, read_results, share_observations
 from coe.project.history import pin_notice
 from coe.project.kind import Load, WhatIf
-from coe.project.on_cluster import collect, last_served
+from coe.project.on_cluster import collect
 from coe.project.reading import lock_reader
+from coe.project.served_plan import last_served
 from coe.types.notes import Note, with_code
 
 _BUSY = "Another command is using this project, so the plan ignores what its service has measured since the last check."

@@ -11,10 +11,12 @@ from coe.deploy.applications import FOLDER_ENV, GATEWAY
 from coe.deploy.cancellation import cancellable
 from coe.deploy.connection import connected
 from coe.deploy.flow import stop_conflicts
+from coe.deploy.local_cluster import fleet_here
 from coe.deploy.node_groups import check_reached
 from coe.deploy.ray_llm import end_companions
 from coe.errors import Command, Unavailable
 from coe.gateway.config import GatewayConfig, serve_entry
+from coe.project.code_packages import packages
 from coe.project.folder import Notify, ProjectFolder
 from coe.project.gateway.access_notes import access_notes
 from coe.project.gateway.config import complete_config
@@ -22,16 +24,7 @@ from coe.project.gateway.prompts import who_gets_prompts
 from coe.project.identity import Intent, resolve_service
 from coe.project.offers import offer_here
 from coe.project.other_applications import announce_start, announce_update, find_place
-from coe.project.rollout import (
-    CONFIG,
-    change_to,
-    cluster_here,
-    environment,
-    fleet_here,
-    packages,
-    refuse_taken_ports,
-    service_of,
-)
+from coe.project.rollout import CONFIG, change_to, cluster_here, environment, refuse_taken_ports, service_of
 from coe.project.running import RunningService
 from coe.project.shared_serve import join_serve
 from coe.project.stop_requests import watch_requests

@@ -14,10 +14,11 @@ from coe.errors import Command, InvalidInput, Problem
 from coe.ledger import LedgerReader, plans_in
 from coe.ledger.reading import readers_by_plan
 from coe.project.cache import ProjectCache
+from coe.project.layout import LEDGER
 from coe.project.load.exports import Series
 from coe.project.load.units import PER_SECOND
-from coe.project.on_cluster import LEDGER, last_served
 from coe.project.reading import lock_reader
+from coe.project.served_plan import last_served
 from coe.report.pricing.timeline import is_stand_in
 from coe.report.speeds import is_deviation
 from coe.scheduler.evidence import awaited_before_falling

@@ -10,13 +10,15 @@ from typing import Any
 from coe.cluster.labels import NODE_TYPE_LABEL
 from coe.cost import machines
 from coe.deploy import applications, service
+from coe.deploy.local_cluster import fleet_here
 from coe.deploy.ray_llm import CLAIMED_CPUS, bring_companions, check_llm_config
 from coe.deploy.server_status import ServerWatch
 from coe.errors import Command, Unavailable
+from coe.project.code_packages import packages
 from coe.project.file import FILE
 from coe.project.folder import Notify, ProjectFolder
 from coe.project.gateway.deployment import GatewayRollout
-from coe.project.rollout import change_to, fleet_here, missing_nodes_remedy, no_cluster, packages
+from coe.project.rollout import change_to, missing_nodes_remedy, no_cluster
 from coe.project.running import RunningService
 from coe.project.served_entries import SERVED_PLAN
 from coe.project.servers.plan import served_models, server_plan

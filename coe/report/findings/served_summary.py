@@ -5,6 +5,7 @@ from __future__ import annotations
 from collections.abc import Sequence
 
 from coe.cost.model import HOURS_PER_MONTH
+from coe.cost.peaks import calls_per_query
 from coe.report import formatting
 from coe.report.findings.quality import Quality, row_of
 from coe.report.pricing.baseline import Comparison, downsized_month, is_rounded_down, is_underused
@@ -29,7 +30,6 @@ from coe.report.summary import (
 )
 from coe.report.sums.usage import Usage
 from coe.router.audits import audits_can_refute
-from coe.router.scaling import calls_per_query
 from coe.storage.migrations.plans import has_estimated_price
 from coe.types import Placement, Plan
 from coe.types.base import significant

@@ -9,7 +9,7 @@ from coe.errors import Command
 from coe.project.classifiers.stages.plans import Plans
 from coe.project.classifiers.stages.stored_results import stored_advice
 from coe.project.classifiers.stages.trial import describe_rent
-from coe.project.on_cluster import last_served
+from coe.project.served_plan import last_served
 from coe.report.pricing.timeline import is_stand_in
 from coe.scheduler.request import PlanRequest
 from coe.scheduler.trials import FAST_END, PromisingType, can_be_tried, promising_type, untried_type

@@ -19,7 +19,7 @@ from coe.project.classifiers.stages.pipeline import Stages
 from coe.project.classifiers.stages.stored_results import stored_advice
 from coe.project.folder import ProjectFolder
 from coe.project.load.settings import LEDGER
-from coe.project.on_cluster import last_served
+from coe.project.served_plan import last_served
 from coe.report import formatting
 from coe.report.money import SAME, dollars, monthly
 from coe.report.pricing.timeline import is_autoscaled, is_stand_in

@@ -14,7 +14,8 @@ from coe.project.classifiers.live.label_file import read_class_names
 from coe.project.classifiers.live.sample_table import last_export
 from coe.project.classifiers.serve.plan_files import find_plan_file
 from coe.project.kind import Output
-from coe.project.on_cluster import LEDGER, collect
+from coe.project.layout import LEDGER
+from coe.project.on_cluster import collect
 from coe.report.findings.late_labels import live_accuracy, with_live_accuracy
 from coe.report.findings.late_recall import LiveClassCounts, class_indices
 from coe.report.types import Report

@@ -17,10 +17,12 @@ from coe.project.classifiers.serve.plan_files import find_plan_file
 from coe.project.classifiers.stages.observations import store_observations, stored_observations
 from coe.project.classifiers.stages.pipeline import Stages
 from coe.project.folder import ProjectFolder
+from coe.project.layout import LEDGER
 from coe.project.ledgers import fetch_from_store
 from coe.project.load.ledger import planned_series
 from coe.project.load.settings import LEDGER as LEDGER_LOAD
-from coe.project.on_cluster import LEDGER, SERVED, collect, last_served, remote_ledger
+from coe.project.on_cluster import collect, remote_ledger
+from coe.project.served_plan import SERVED, last_served
 from coe.report.findings.causes import TOLERATED_LOAD
 from coe.report.pricing.timeline import is_stand_in
 from coe.report.sums.totals import NodeTime, Totals

@@ -34,7 +34,8 @@ from coe.project.exports import create_export
 from coe.project.file import FILE
 from coe.project.folder import ProjectFolder
 from coe.project.kind import Output
-from coe.project.on_cluster import LEDGER, collect, delete_expired_inputs, remote_ledger
+from coe.project.layout import LEDGER
+from coe.project.on_cluster import collect, delete_expired_inputs, remote_ledger
 from coe.project.rounds import merge_rounds, read_rounds
 from coe.project.running import running
 from coe.storage import files

@@ -10,7 +10,7 @@ from coe.ledger import LedgerReader, plans_in
 from coe.project.classifiers.serve.plan_files import find_plan_file
 from coe.project.file import ProjectFile
 from coe.project.folder import ProjectFolder
-from coe.project.on_cluster import LEDGER
+from coe.project.layout import LEDGER
 from coe.report.findings.monitoring import recovery_steps
 from coe.report.sums.audits import Audited, audited_by_hour
 from coe.report.sums.ledger_totals import gather

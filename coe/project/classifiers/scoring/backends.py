@@ -356,7 +356,7 @@ class Backends:
 
     def _cluster_workers(self, member: Member, planned: Pass) -> PassWorkers:
         from coe.deploy.scoring_actors import ScoringActors
-        from coe.project.rollout import packages
+        from coe.project.code_packages import packages
 
         choices = self._node_choices(member.name)
         offer, device, profile = next(host for host, _ in choices if host.offer.node_type == planned.node_type)

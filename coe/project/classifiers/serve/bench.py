@@ -13,9 +13,10 @@ from coe.project.classifiers.bills import BENCH
 from coe.project.classifiers.serve.load_test import drive, summarize_failures
 from coe.project.folder import run_as_reader
 from coe.project.foreground import find_foreground
-from coe.project.on_cluster import SERVED, collect
+from coe.project.on_cluster import collect
 from coe.project.quantities import per_second
 from coe.project.running import running
+from coe.project.served_plan import SERVED
 from coe.storage import files
 from coe.types import Plan, Workload
 from coe.types.records import Bench

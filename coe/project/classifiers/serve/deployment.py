@@ -49,6 +49,7 @@ from coe.project.classifiers.serve.target_nodes import Target, choose_target
 from coe.project.classifiers.serve.verification import verify_service
 from coe.project.classifiers.service_record import SharedRecord, locked_record
 from coe.project.classifiers.shared_results import share_observations
+from coe.project.code_packages import packages
 from coe.project.deployed_files import has_file_record, record_files
 from coe.project.folder import Notify, ProjectFolder, locked
 from coe.project.history import History, Release, Submission, read_history, write_history
@@ -56,7 +57,6 @@ from coe.project.identity import Identity, Intent, register_service, resolve_ser
 from coe.project.on_cluster import remember
 from coe.project.other_applications import announce_start, announce_update, warn_of_second_fleet
 from coe.project.release_files import delete_unused_files
-from coe.project.rollout import packages
 from coe.project.running import Where
 from coe.project.stop_requests import watch_requests
 from coe.serving.app import CascadeArgs

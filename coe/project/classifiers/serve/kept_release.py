@@ -37,12 +37,12 @@ from coe.project.classifiers.deployment_record import (
 )
 from coe.project.classifiers.project import ClassifierProject
 from coe.project.classifiers.stages.observations import stored_observations
+from coe.project.code_packages import travelling
 from coe.project.file import FILE, ProjectFile, read_kept_settings
 from coe.project.folder import Notify, ProjectFolder, service_name
 from coe.project.history import MAX_RELEASES, RECORD, RELEASES, SAMPLES, SOURCES, History, Release
 from coe.project.project_data import ProjectData
 from coe.project.release_files import delete_unused_files, restore_files, store_file, store_text, stored_path
-from coe.project.rollout import travelling
 from coe.report.money import dollars, monthly
 from coe.storage import files
 from coe.storage.migrations.project_file import FILE_VERSION

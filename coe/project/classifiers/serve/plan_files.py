@@ -8,7 +8,7 @@ from pathlib import Path
 from coe.errors import InvalidInput, Problem
 from coe.ledger.part import PLAN
 from coe.project.folder import ProjectFolder
-from coe.project.on_cluster import PAST
+from coe.project.served_plan import PAST
 from coe.storage.migrations.ledgers import plans_beside
 
 

@@ -26,10 +26,10 @@ from coe.project.classifiers.serve.check_samples import sample_files
 from coe.project.classifiers.serve.deployed_project import report_settings
 from coe.project.classifiers.serve.sample_origin import keeps_deployed_rows
 from coe.project.cluster_files import refuse_own_folder, write_files
+from coe.project.code_packages import not_served, travelling
 from coe.project.file import FILE
+from coe.project.layout import LEDGER
 from coe.project.offers import named_offers
-from coe.project.on_cluster import LEDGER
-from coe.project.rollout import not_served, travelling
 from coe.project.running import Where
 from coe.project.services import Service, on_nodes
 from coe.router.scaling import node_bounds

@@ -8,9 +8,9 @@ from contextlib import contextmanager
 from pathlib import Path
 
 from coe.deploy import local_cluster
+from coe.deploy.local_cluster import fleet_here
 from coe.errors import InvalidInput, Problem
 from coe.members.devices import local_hardware
-from coe.project.rollout import fleet_here
 from coe.types import Offer
 
 

@@ -13,13 +13,13 @@ from coe.cluster.nodes import FixedNodes, Node, replica_cpus
 from coe.cost import accelerators, machines
 from coe.cost.own_machines import GpuGroup
 from coe.deploy import local_cluster
+from coe.deploy.local_cluster import fleet_here
 from coe.errors import Command, Unavailable
 from coe.members.devices import local_hardware
 from coe.members.devices.assignment import is_out_of_memory
 from coe.project.classifiers.deployable import Deployable
 from coe.project.classifiers.serve.local_plan import RAY_UNITS, gpu_notes, gpus_needed, local_offers, on_this_machine
 from coe.project.folder import Notify
-from coe.project.rollout import fleet_here
 from coe.project.shutdown import down
 from coe.serving.model_loading import device_of, loaded_on
 from coe.types import Fleet, Offer, Placement, Plan

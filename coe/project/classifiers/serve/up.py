@@ -36,6 +36,7 @@ from coe.project.classifiers.serve.target_nodes import Target
 from coe.project.classifiers.serve.this_machine import local_fleet, plan_for_new_nodes, stop_nodes_with_other_gpus
 from coe.project.classifiers.service_record import SharedRecord
 from coe.project.cluster_choice import check_cluster_choice, recall_service
+from coe.project.code_packages import forget_packages
 from coe.project.file import FILE
 from coe.project.folder import Notify, ProjectFolder, locked
 from coe.project.foreground import find_foreground
@@ -49,7 +50,6 @@ from coe.project.rollout import (
     change_to,
     cluster_here,
     environment,
-    forget_packages,
     missing_nodes_remedy,
     no_cluster,
     refuse_taken_ports,

@@ -488,7 +488,7 @@ class Timings:
     def _profile_on_cluster(self, address: str, hardware: Hardware) -> tuple[list[Profile], list[CoeError]]:
         """Run the models on a cluster. Return their profiles, except on simulated GPUs, and the errors of the rest."""
         from coe.deploy.profile import profile_members  # imports Ray
-        from coe.project.rollout import packages
+        from coe.project.code_packages import packages
 
         project = self._project
         real_gpus = hardware.real_gpus

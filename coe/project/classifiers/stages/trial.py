@@ -7,7 +7,7 @@ from coe.errors import InvalidInput, Problem
 from coe.project.classifiers.stages.observations import store_observations, stored_observations
 from coe.project.classifiers.stages.plans import Plans
 from coe.project.folder import Notify
-from coe.project.on_cluster import last_served
+from coe.project.served_plan import last_served
 from coe.scheduler.trials import with_trial
 from coe.types import Offer, Prices
 from coe.types.observations import Observations
