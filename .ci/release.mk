@@ -23,7 +23,7 @@ test-release: setup
 
 # Costs are computed from the bundled price list, so a release requires hosted API prices that are at most 90 days old.
 release: setup
-	@$(BIN)/python -c 'import datetime, sys; from coe.storage.files import read_prices; \
+	@$(BIN)/python -c 'import datetime, sys; from coe.io.storage.files import read_prices; \
 	day = max(api.date for api in read_prices("coe/cost/prices.json").apis); \
 	age = (datetime.datetime.now(datetime.UTC).date() - datetime.date.fromisoformat(day)).days; \
 	sys.exit(f"coe/cost/prices.json: the newest hosted price is {age} days old; run: make prices" if age > 90 else 0)'

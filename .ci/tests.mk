@@ -66,7 +66,7 @@ test-focus: .venv/focus/installed
 	@touch $@
 
 # The branch coverage of the core packages by their own tests. TESTS=tests measures it with the tests of all packages.
-CORE = cascade cost planner report router scheduler simulator
+CORE = cascade cost ledger/report placement router
 TESTS = $(addprefix tests/,$(CORE))
 
 coverage: setup .venv/coverage

@@ -1,7 +1,7 @@
 """A closed-loop load generator, which measures the highest throughput of a service.
 
 Each client sends its next request when the last one is answered. For latency at a given rate, use
-`coe.web.load.open_loop`.
+`coe.io.web.load.open_loop`.
 """
 
 from __future__ import annotations
@@ -12,8 +12,8 @@ from time import perf_counter
 
 import numpy as np
 
-from coe.web.http_client import HttpConnectionPool
-from coe.web.load import IDLE_S, Load, Tally, run_load, send_request
+from coe.io.web.http_client import HttpConnectionPool
+from coe.io.web.load import IDLE_S, Load, Tally, run_load, send_request
 
 
 def closed_loop(url: str, requests: Iterable[bytes], clients: int, seconds: float) -> Load:

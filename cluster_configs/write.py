@@ -12,8 +12,8 @@ import tempfile
 from pathlib import Path
 
 import coe
-from coe.project.classifiers.serve.serve_config import write_cluster_files
-from coe.storage import files
+from coe.deploy.up.serve_config import write_cluster_files
+from coe.io.storage import files
 from coe.types import BearerTokens
 
 HERE = Path(__file__).parent

@@ -24,40 +24,40 @@ from __future__ import annotations
 from importlib import import_module
 from typing import TYPE_CHECKING, Any
 
-from coe.storage.moved_modules import install
+from coe.utils.moved_modules import install
 
 install()
 
 __version__ = "0.11.0"
 
 if TYPE_CHECKING:
+    from coe.api import Project
+    from coe.api import open_project as open
     from coe.cascade.certify import certify
     from coe.cascade.decide import decide
     from coe.cascade.evaluate import route
     from coe.cascade.search import search
-    from coe.classifier import CascadeClassifier
     from coe.cost.machines import offers as machines
-    from coe.data.dataset import DataSet, read_data
+    from coe.cost.money import monthly
     from coe.errors import CoeError, GateExceeded, Infeasible, InvalidInput, TooManyFailures, Unavailable
+    from coe.estimator import CascadeClassifier
+    from coe.io.data.dataset import DataSet, read_data
+    from coe.io.storage.files import read_any as read
+    from coe.io.storage.files import write
     from coe.members.predict import predict, predictions
-    from coe.profiling.estimate import estimated_profiles
-    from coe.project.classifiers.scoring.api import score
-    from coe.project.project import Project
-    from coe.project.project import open_project as open
-    from coe.report.money import monthly
-    from coe.scheduler.api import plan
-    from coe.simulator.trial import simulate
-    from coe.storage.files import read_any as read
-    from coe.storage.files import write
+    from coe.members.profiling.estimate import estimated_profiles
+    from coe.placement.api import plan
+    from coe.placement.simulator.trial import simulate
+    from coe.scoring.jobs.api import score
     from coe.types import Cascade, Costs, Front, Member, Plan, Pool, Prices, Profiles, Tier, Workload
     from coe.types.tables import PredictionTable
 
 _HOME = {
     "Cascade": "coe.types",
-    "CascadeClassifier": "coe.classifier",
+    "CascadeClassifier": "coe.estimator",
     "CoeError": "coe.errors",
     "Costs": "coe.types",
-    "DataSet": "coe.data.dataset",
+    "DataSet": "coe.io.data.dataset",
     "Front": "coe.types",
     "GateExceeded": "coe.errors",
     "Infeasible": "coe.errors",
@@ -68,27 +68,27 @@ _HOME = {
     "PredictionTable": "coe.types.tables",
     "Prices": "coe.types",
     "Profiles": "coe.types",
-    "Project": "coe.project.project",
+    "Project": "coe.api",
     "Tier": "coe.types",
     "TooManyFailures": "coe.errors",
     "Unavailable": "coe.errors",
     "Workload": "coe.types",
     "certify": "coe.cascade.certify",
     "decide": "coe.cascade.decide",
-    "estimated_profiles": "coe.profiling.estimate",
+    "estimated_profiles": "coe.members.profiling.estimate",
     "machines": "coe.cost.machines:offers",
-    "monthly": "coe.report.money",
-    "open": "coe.project.project:open_project",
-    "plan": "coe.scheduler.api",
+    "monthly": "coe.cost.money",
+    "open": "coe.api:open_project",
+    "plan": "coe.placement.api",
     "predict": "coe.members.predict",
     "predictions": "coe.members.predict",
-    "read": "coe.storage.files:read_any",
-    "read_data": "coe.data.dataset",
+    "read": "coe.io.storage.files:read_any",
+    "read_data": "coe.io.data.dataset",
     "route": "coe.cascade.evaluate",
-    "score": "coe.project.classifiers.scoring.api",
+    "score": "coe.scoring.jobs.api",
     "search": "coe.cascade.search",
-    "simulate": "coe.simulator.trial",
-    "write": "coe.storage.files",
+    "simulate": "coe.placement.simulator.trial",
+    "write": "coe.io.storage.files",
 }
 """Public name -> its module, with the name there where it is another one."""
 

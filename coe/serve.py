@@ -27,33 +27,33 @@ from ray.serve import Application
 from ray.serve.exceptions import RayServeException
 from ray.serve.schema import ServeApplicationSchema
 
-from coe.deploy import applications, config_updates, service
+from coe.deploy import config_updates
 from coe.deploy.blueprint import Blueprint, check_nodes, places_for
 from coe.deploy.build import WRITTEN_IMPORT_PATH
-from coe.deploy.connection import connect, is_autoscaled, start_here
 from coe.deploy.flow import Mount
 from coe.deploy.http_proxy import running_proxy
 from coe.deploy.image import PROJECT, PROJECT_URI
-from coe.deploy.local_cluster import default_address
 from coe.deploy.node_copies import is_same_on_all_nodes
-from coe.deploy.node_groups import FOLDER, TOKENS, TOKENS_THERE
-from coe.deploy.package import MAX_BYTES, USE_BUCKET, is_too_large, upload_readable
 from coe.deploy.package_reuse import package_digests
 from coe.deploy.run_command import ForegroundApplication, RunCommand, current_command, mount_for_command
-from coe.deploy.served_plans import is_ready_with
+from coe.deploy.services.foreground import record_foreground
+from coe.deploy.services.identity import Identity, Intent, identify_plan
+from coe.deploy.services.other_applications import announce_start, announce_update, warn_of_second_fleet
 from coe.deploy.user_application import target_application
 from coe.errors import CoeError, Command, InvalidInput, Problem, Unavailable
 from coe.project.folder import ProjectFolder
-from coe.project.foreground import record_foreground
-from coe.project.identity import Identity, Intent, identify_plan
-from coe.project.other_applications import announce_start, announce_update, warn_of_second_fleet
 from coe.project.running import without_http
 from coe.project.services import naming_application
 from coe.serving.app import CascadeArgs
-from coe.utils import capabilities
+from coe.serving.cluster import applications, capabilities, service
+from coe.serving.cluster.connection import connect, is_autoscaled, start_here
+from coe.serving.cluster.local_cluster import default_address
+from coe.serving.cluster.node_groups import FOLDER, TOKENS, TOKENS_THERE
+from coe.serving.cluster.package import MAX_BYTES, USE_BUCKET, is_too_large, upload_readable
+from coe.serving.cluster.served_plans import is_ready_with
 
 if TYPE_CHECKING:
-    from coe.project.classifiers.serve.deployment import Deployment
+    from coe.deploy.up.deployment import Deployment
 
 Result = TypeVar("Result")
 
@@ -135,8 +135,8 @@ def _deploying(
 ) -> AbstractContextManager["Deployment"]:
     """Enter the deployment sequence, after connecting to the cluster if necessary."""
     from coe.cli.consent import ask_first
-    from coe.project.classifiers.kind import Classifiers
-    from coe.project.opening import kind_of
+    from coe.deploy.commands import Classifiers
+    from coe.opening import kind_of
 
     folder = _find_folder([args.project], "coe.yaml", "args.project")
     ask_first(folder)

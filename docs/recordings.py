@@ -48,9 +48,9 @@ def simulate_ledger() -> None:
 
     import coe
     from coe.ledger import Ledger
-    from coe.report.sums.window import extent
-    from coe.simulator.arrivals import poisson, stream
-    from coe.simulator.trial import Trial
+    from coe.ledger.report.sums.window import extent
+    from coe.placement.simulator.arrivals import poisson, stream
+    from coe.placement.simulator.trial import Trial
     from coe.types import Scenario
 
     project = coe.open(".")

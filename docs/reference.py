@@ -25,6 +25,7 @@ from coe.cost import own_machines
 from coe.gateway import metrics as gateway_metrics
 from coe.gateway.config import LanguageModel
 from coe.gateway.routes.config import Route
+from coe.io.web.prometheus import Definition
 from coe.members import shorthand
 from coe.members.deployment_entry import REPLICA_KEYS, DeploymentOptions
 from coe.members.server_entry import SERVER_KEYS
@@ -35,7 +36,6 @@ from coe.serving.http import metrics as service_metrics
 from coe.types import Member, Offer
 from coe.types.notes import SEVERITIES
 from coe.types.servers import ServedModel
-from coe.web.prometheus import Definition
 from docs.descriptions import MACHINE_KEYS, MODEL_KEYS, VARIABLES
 from docs.note_codes import NOTE_CODES
 

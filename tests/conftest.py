@@ -1,6 +1,6 @@
 """Common fixtures: golden files, renewed with `pytest --golden-renew`, and the starter project.
 
-`coe/planner/` is tested in `tests/planner/`, and so on.
+`coe/placement/solver/` is tested in `tests/placement/solver/`, and so on.
 """
 
 from __future__ import annotations

@@ -20,7 +20,7 @@ from coe.cli.main import app
 from coe.project.file import ProjectFile
 from docs.descriptions import INTERNAL_VARIABLES, VARIABLES
 from docs.reference import reference
-from tests.classifier.fixed_timings import fix_timings
+from tests.estimator.fixed_timings import fix_timings
 from tests.support.starter_case import write_quick_starter
 
 ROOT = Path(__file__).parent.parent

@@ -10,7 +10,7 @@ import pytest
 from PIL import Image
 
 import coe
-from coe.deploy.local_cluster import free_port
+from coe.serving.cluster.local_cluster import free_port
 
 DOCS = Path(__file__).parents[1] / "docs"
 SMALL_NETWORKS = """

@@ -12,10 +12,10 @@ from typing import get_args
 
 import pytest
 
+from coe.api import Project
 from coe.gateway.gateway import Gateway
+from coe.gateway.project.config import gateway_config
 from coe.gateway.routes.proof import Status
-from coe.project.gateway.config import gateway_config
-from coe.project.project import Project
 from coe.project.running import RunningService
 from coe.project.starter import write_starter
 from docs.examples import is_current

@@ -32,12 +32,12 @@ FILES = [
     Path("coe/router/tier.py"),
     Path("coe/cascade/decide.py"),
     Path("coe/cost/model.py"),
-    Path("coe/report/summarise.py"),
-    Path("coe/scheduler/schedule.py"),
-    Path("coe/planner/milp.py"),
+    Path("coe/ledger/report/summarise.py"),
+    Path("coe/placement/schedule.py"),
+    Path("coe/placement/solver/milp.py"),
     Path("coe/cascade/certify.py"),
-    Path("coe/report/pricing/bill.py"),
-    Path("coe/project/classifiers/service_record.py"),
+    Path("coe/ledger/report/pricing/bill.py"),
+    Path("coe/deploy/services/service_record.py"),
     Path("coe/project/history.py"),
 ]
 """The four parts of DESIGN.md, the certificate, the bill and the service's record."""

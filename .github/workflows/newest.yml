@@ -7,25 +7,23 @@ on:
     paths:
       - pyproject.toml
       - .ci/newest.txt
-      - coe/cluster/**
+      - coe/serving/cluster/**
       - coe/deploy/**
       - coe/gateway/app.py
       - coe/serve.py
-      - coe/servers/*.py
+      - coe/members/servers/*.py
       - coe/serving/**
-      - coe/utils/capabilities.py
       - coe/utils/private_*.py
   pull_request:
     paths:
       - pyproject.toml
       - .ci/newest.txt
-      - coe/cluster/**
+      - coe/serving/cluster/**
       - coe/deploy/**
       - coe/gateway/app.py
       - coe/serve.py
-      - coe/servers/*.py
+      - coe/members/servers/*.py
       - coe/serving/**
-      - coe/utils/capabilities.py
       - coe/utils/private_*.py
 
 permissions:

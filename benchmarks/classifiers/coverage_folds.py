@@ -17,8 +17,8 @@ from coe.cascade.certify import certify_all
 from coe.cascade.evaluate import route
 from coe.cascade.thresholds import threshold_front
 from coe.cost.calls import constant
-from coe.data.dataset import DataSet, content_hashes, drawn_splits
-from coe.students.row_division import FOLDS, RowDivision
+from coe.io.data.dataset import DataSet, content_hashes, drawn_splits
+from coe.members.students.row_division import FOLDS, RowDivision
 from coe.types import BoolArray, IntArray, Probabilities
 from coe.types.tables import PredictionTable
 

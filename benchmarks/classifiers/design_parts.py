@@ -30,10 +30,10 @@ from coe.cascade.search import planned_test
 from coe.cascade.space import Space
 from coe.cli.console import quiet_solver
 from coe.cost.calls import constant
+from coe.cost.money import monthly
 from coe.errors import Infeasible
-from coe.report.money import monthly
-from coe.scheduler.request import PlanRequest, single_model_cascade
-from coe.scheduler.schedule import schedule
+from coe.placement.request import PlanRequest, single_model_cascade
+from coe.placement.schedule import schedule
 from coe.types import Cascade, Front, Scaling
 from coe.types.loads import TYPICAL_PEAK_TO_MEAN, LoadCurve
 from coe.types.tables import PredictionTable

@@ -22,7 +22,7 @@ import numpy as np
 
 from coe.cascade.change_detection import audits_to_detect
 from coe.cascade.counts import loss_upper_bound
-from coe.report.sums.drift import AuditCounts, DriftAlert
+from coe.ledger.report.sums.drift import AuditCounts, DriftAlert
 from coe.router.tightening import GateController, excess_bound
 from coe.types import BoolArray, FloatArray
 

@@ -27,9 +27,9 @@ from coe.cascade.evaluate import route
 from coe.cascade.search import budget_choices, most_accurate, search
 from coe.cascade.space import Space
 from coe.cost.calls import constant
+from coe.cost.formatting import align_columns
 from coe.members.recorded.common import drawn_splits
-from coe.project.classifiers.stages.cascades import MAX_CONFIGURATIONS
-from coe.report.formatting import align_columns
+from coe.project.stages.cascades import MAX_CONFIGURATIONS
 from coe.types import ABSTAINED, Cascade, Front, Tier
 from coe.types.tables import PredictionTable
 

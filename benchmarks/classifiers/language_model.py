@@ -18,11 +18,11 @@ import yaml
 
 import coe
 from benchmarks.figures import publish
-from coe.data.dataset import DataSet
+from coe.deploy.up.load_test import drive
+from coe.io.data.dataset import DataSet
 from coe.members.base import make_runner
 from coe.members.devices.assignment import using_all_cores
-from coe.project.classifiers.keys.cascade_key import cascade_entries
-from coe.project.classifiers.serve.load_test import drive
+from coe.project.keys.cascade_key import cascade_entries
 from deployments.local_service import URL, measure_cpu_s, require_free_port, running
 
 PROJECT_ROWS = 1200

@@ -35,10 +35,10 @@ from coe.cascade.guarantee import Guarantee
 from coe.cascade.user_defined import WrittenCascade, WrittenTier
 from coe.cli.console import quiet_solver
 from coe.cost.calls import CallCosts
-from coe.planner.call_prices import call_prices
-from coe.project.classifiers.stages.reference_answers import REFERENCE_FILE
-from coe.report.money import monthly
-from coe.scheduler.schedule import schedule
+from coe.cost.money import monthly
+from coe.placement.schedule import schedule
+from coe.placement.solver.call_prices import call_prices
+from coe.project.stages.reference_answers import REFERENCE_FILE
 from coe.types import Cascade, Front, Tier
 from coe.types.seen import FIRST_LOOK
 from coe.types.tables import PredictionTable

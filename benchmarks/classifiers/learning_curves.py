@@ -14,9 +14,9 @@ import numpy as np
 from benchmarks.classifiers.replay import EPSILON, LARGE, TASKS, Log, read_log
 from benchmarks.figures import publish
 from coe.members.embedding_store import storing_embeddings
-from coe.students.learning_curve import LearningCurve, measure_learning_curve
-from coe.students.recipe import TrainingSet
-from coe.students.sentence_encoder import KernelHead
+from coe.members.students.learning_curve import LearningCurve, measure_learning_curve
+from coe.members.students.recipe import TrainingSet
+from coe.members.students.sentence_encoder import KernelHead
 from coe.types import IntArray, Pool
 
 MAX_ROWS = 1000

@@ -38,14 +38,14 @@ from benchmarks.figures import publish
 from coe.cascade.evaluate import route, routing_stats
 from coe.cli.console import quiet_solver
 from coe.cost.model import HOURS_PER_MONTH
-from coe.data.dataset import DataSet
+from coe.io.data.dataset import DataSet
 from coe.members.embedding_store import storing_embeddings
-from coe.project.classifiers.stages.error_budget import LOOKS_FILE, SAMPLES_FILE
-from coe.project.classifiers.stages.plans import PLAN_FILE
+from coe.placement.corrections import reweighted
+from coe.placement.request import PlanRequest
+from coe.placement.schedule import schedule
 from coe.project.layout import EMBEDDINGS
-from coe.scheduler.corrections import reweighted
-from coe.scheduler.request import PlanRequest
-from coe.scheduler.schedule import schedule
+from coe.project.stages.error_budget import LOOKS_FILE, SAMPLES_FILE
+from coe.project.stages.plans import PLAN_FILE
 from coe.types import ABSTAINED, Cascade
 from coe.types.observations import ObservedReach
 from coe.types.tables import PredictionTable

@@ -19,7 +19,7 @@ from typing import Any
 import numpy as np
 
 from benchmarks.figures import publish
-from coe.data import images
+from coe.io.data import images
 from coe.members.base import Checked, make_runner
 from coe.members.preprocessing import apply_chains
 from coe.types import Member, Pool

@@ -24,12 +24,12 @@ import yaml
 
 import coe
 from benchmarks.classifiers.drift import PERIOD_ENDS
-from coe.data.dataset import read_data
+from coe.io.data.dataset import read_data
 from coe.members.base import make_runner
+from coe.placement.simulator.virtual_clock import run_virtually
 from coe.router.queries import Answers, MemberReply
 from coe.serving.active_plan import ActivePlan
 from coe.serving.surroundings import ModelAccess
-from coe.simulator.virtual_clock import run_virtually
 from coe.types import BoolArray, FloatArray, Placement
 
 LIMIT = 0.02

@@ -41,8 +41,8 @@ from coe.cascade.paired import excess_p_value
 from coe.cascade.rare_classes import automatic_limits
 from coe.cascade.search import budget_choices, search
 from coe.cost.calls import constant
-from coe.data.dataset import DataSet
-from coe.data.time_order import splits_by_time, time_blocks
+from coe.io.data.dataset import DataSet
+from coe.io.data.time_order import splits_by_time, time_blocks
 from coe.project.proposal import proposal
 from coe.types import Cascade, Claim, Front, IntArray, Tier
 from coe.types.tables import PredictionTable

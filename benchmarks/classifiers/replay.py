@@ -29,14 +29,14 @@ from coe.cascade.certify import certify_all
 from coe.cascade.rounds import OWN_ROWS_S, AnsweredRows, Cost, History, is_refuted, reason_to_replace
 from coe.cascade.thresholds import threshold_front
 from coe.cost.calls import constant
-from coe.data.dataset import DataSet, content_hashes, drawn_splits
+from coe.io.data.dataset import DataSet, content_hashes, drawn_splits
 from coe.members.base import make_runner
 from coe.members.embedding_store import storing_embeddings
-from coe.students.ngrams import Ngrams
-from coe.students.recipe import TrainingSet
-from coe.students.row_division import training_mask
-from coe.students.sentence_encoder import KernelHead, SentenceEncoder
-from coe.students.training import load_or_train_students
+from coe.members.students.ngrams import Ngrams
+from coe.members.students.recipe import TrainingSet
+from coe.members.students.row_division import training_mask
+from coe.members.students.sentence_encoder import KernelHead, SentenceEncoder
+from coe.members.students.training import load_or_train_students
 from coe.types import BoolArray, Cascade, IntArray, Looks, Member, Pool
 from coe.types.tables import PredictionTable
 

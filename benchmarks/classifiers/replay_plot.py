@@ -5,8 +5,8 @@ from __future__ import annotations
 from collections.abc import Mapping, Sequence
 from typing import Any
 
-from coe.report.views.axis import Axis
-from coe.report.views.drawing import MARGIN_PX, WIDTH_PX, Canvas, text_width_px
+from coe.ledger.report.views.axis import Axis
+from coe.ledger.report.views.drawing import MARGIN_PX, WIDTH_PX, Canvas, text_width_px
 
 Periods = Sequence[Mapping[str, float]]
 

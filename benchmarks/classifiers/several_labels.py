@@ -36,10 +36,10 @@ from sklearn.preprocessing import MultiLabelBinarizer
 import coe
 from coe.cascade.evaluate import route
 from coe.cascade.recall import label_indicators
-from coe.cluster.labels import SERVE_ENV
-from coe.data.dataset import DataSet
 from coe.errors import CannotCertify
+from coe.io.data.dataset import DataSet
 from coe.members.base import make_runner
+from coe.serving.cluster.labels import SERVE_ENV
 from coe.types.tables import PredictionTable
 
 ENCODERS = {

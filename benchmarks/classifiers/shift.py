@@ -29,8 +29,8 @@ from benchmarks.classifiers.virtual_service import LOAD_PER_S, VirtualService, w
 from coe.cascade.answer_profile import answer_profile, confidences, occurrences
 from coe.cascade.decide import decide
 from coe.cascade.evaluate import route
-from coe.report.money import monthly
-from coe.report.sums.shift import BLOCK_S, ShiftMonitor
+from coe.cost.money import monthly
+from coe.ledger.report.sums.shift import BLOCK_S, ShiftMonitor
 from coe.router.audit_sizing import sized_share
 from coe.types import Cascade, FloatArray, IntArray, Tier
 from coe.types.shift import ShiftCounts

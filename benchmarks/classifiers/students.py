@@ -43,14 +43,14 @@ from coe.cascade.certify import certify
 from coe.cascade.evaluate import route
 from coe.cascade.thresholds import threshold_front
 from coe.cost.calls import constant
-from coe.data.dataset import DataSet, read_data
+from coe.io.data.dataset import DataSet, read_data
 from coe.members.base import Runner, make_runner
 from coe.members.code import make_importable
 from coe.members.shorthand import member_from
+from coe.members.students.logistic import logistic_regression
+from coe.members.students.recipe import Targets, TrainingSet
+from coe.members.students.training import RECIPES, load_or_train_students
 from coe.methods.gate_learner import LogisticGateLearner
-from coe.students.logistic import logistic_regression
-from coe.students.recipe import Targets, TrainingSet
-from coe.students.training import RECIPES, load_or_train_students
 from coe.types import Front, Member, Pool
 from coe.types.pool import STUDENT
 from coe.types.tables import PredictionTable

@@ -14,12 +14,12 @@ from typing import Any, NamedTuple, TypeVar
 import numpy as np
 
 import coe
+from coe.placement.simulator.virtual_clock import VirtualLoop
 from coe.router.audits import AuditSampler, with_alert_threshold
 from coe.router.queries import LoadTestItems, MemberReply, Overloaded
 from coe.serving.active_plan import ActivePlan
 from coe.serving.router_config import RouterSettings
 from coe.serving.surroundings import ModelAccess
-from coe.simulator.virtual_clock import VirtualLoop
 from coe.types import FloatArray, Placement, Scaling
 from coe.types.records import Answer
 

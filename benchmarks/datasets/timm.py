@@ -8,7 +8,7 @@ from typing import Any
 
 from benchmarks.datasets.dataset import DataSet, Downloads, Files, Repository
 from benchmarks.datasets.formats import read_csv, write_csv
-from coe.profiling.importers.timm import PUBLISHED
+from coe.members.profiling.importers.timm import PUBLISHED
 
 TIMM = Repository(
     "huggingface/pytorch-image-models",

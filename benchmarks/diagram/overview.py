@@ -7,8 +7,8 @@ from html import escape
 from textwrap import wrap
 
 from coe.cost.model import HOURS_PER_MONTH
-from coe.report.money import Monthly, dollars
-from coe.report.views.drawing import TIERS, paint, text_width_px, theme_style
+from coe.cost.money import Monthly, dollars
+from coe.ledger.report.views.drawing import TIERS, paint, text_width_px, theme_style
 from coe.types import Placement, Plan, Tier
 
 WIDTH_PX = 800

@@ -12,8 +12,8 @@ from pathlib import Path
 
 import coe
 from benchmarks.diagram.overview import overview
-from coe.report.summary import guarantee_text
-from coe.storage import files
+from coe.io.storage import files
+from coe.ledger.report.summary import guarantee_text
 
 
 def draw(folder: Path, out: Path) -> None:

@@ -20,7 +20,7 @@ from typing import Any, NamedTuple
 import orjson
 
 from coe.gateway.protocols.responses import as_events
-from coe.llm.streams import as_stream
+from coe.io.llm.streams import as_stream
 
 Json = dict[str, Any]
 PRICES = {

@@ -34,9 +34,9 @@ import httpx
 import yaml
 
 from benchmarks.closed_loop import closed_loop
-from coe.deploy.local_cluster import free_port
-from coe.web.http_client import HttpConnectionPool
-from coe.web.load import request_bytes
+from coe.io.web.http_client import HttpConnectionPool
+from coe.io.web.load import request_bytes
+from coe.serving.cluster.local_cluster import free_port
 
 CLIENTS = (1, 32, 128)
 ROUNDS = 3

@@ -14,8 +14,8 @@ import sys
 import uvloop
 
 from benchmarks.gateway.replay_provider import FIRST
-from coe.web.load import request_bytes
-from coe.web.open_files import allow_open_files
+from coe.io.web.load import request_bytes
+from coe.io.web.open_files import allow_open_files
 
 IP_BIND_ADDRESS_NO_PORT = 24
 """Linux's option without which the clients' ports would be lost to the gateway's own connections."""

@@ -14,7 +14,7 @@ from typing import Any
 import orjson
 import uvicorn
 
-from coe.llm.streams import as_stream
+from coe.io.llm.streams import as_stream
 
 WORDS = 60
 USAGE = {"prompt_tokens": 200, "completion_tokens": 80, "total_tokens": 280}

@@ -24,12 +24,12 @@ from pathlib import Path
 from benchmarks.figures import publish
 from benchmarks.planning.imagenet_service import ImageNetService, add_arguments
 from coe.cli.console import quiet_solver
+from coe.ledger.report.views.month import node_ranges
+from coe.placement.month import with_month
+from coe.placement.month_search import cheapest_plan
+from coe.placement.request import PlanRequest
 from coe.project.load.curve import read_load
 from coe.project.load.settings import LoadSettings
-from coe.report.views.month import node_ranges
-from coe.scheduler.month import with_month
-from coe.scheduler.month_search import cheapest_plan
-from coe.scheduler.request import PlanRequest
 from coe.types import Cascade, Scaling
 from coe.types.loads import LoadCurve, Month
 

@@ -14,14 +14,14 @@ import numpy as np
 
 from benchmarks.planning.small_projects import small_project
 from coe.cost.model import HOURS_PER_MONTH
+from coe.cost.money import monthly
 from coe.errors import Infeasible
-from coe.report.money import monthly
-from coe.report.pricing.baseline import FULL_LOAD, downsized_month
-from coe.report.pricing.measured_baseline import listed_rent
-from coe.scheduler.baseline import cheapest_single_model
-from coe.scheduler.baseline_rents import with_baseline_rents
-from coe.scheduler.request import PlanRequest
-from coe.scheduler.schedule import schedule
+from coe.ledger.report.pricing.baseline import FULL_LOAD, downsized_month
+from coe.ledger.report.pricing.measured_baseline import listed_rent
+from coe.placement.baseline import cheapest_single_model
+from coe.placement.baseline_rents import with_baseline_rents
+from coe.placement.request import PlanRequest
+from coe.placement.schedule import schedule
 from coe.types import Plan
 
 LOADS_PER_PROJECT = 6

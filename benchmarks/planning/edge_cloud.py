@@ -25,7 +25,7 @@ from benchmarks.planning.imagenet_service import accurate, searched
 from benchmarks.planning.text_costs import write_project
 from coe.cascade.evaluate import evaluate
 from coe.cost.calls import constant
-from coe.planner.columns import link_delay_s
+from coe.placement.solver.columns import link_delay_s
 from coe.types import Cascade, CascadeStats, Front, Link, Sites
 
 DELAYS_S = (1e-6, 1e-4, 1e-3, 1e-2, 1e-1, 1.0)

@@ -12,8 +12,8 @@ import math
 from collections.abc import Iterator, Mapping, Sequence
 from dataclasses import replace
 
-from coe.planner.check import TOLERANCE, check, member_faults, price
-from coe.planner.problem import PlacementProblem, Solution
+from coe.placement.solver.check import TOLERANCE, check, member_faults, price
+from coe.placement.solver.problem import PlacementProblem, Solution
 
 
 def solve(problem: PlacementProblem) -> Solution | None:

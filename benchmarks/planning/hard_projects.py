@@ -16,7 +16,7 @@ import numpy as np
 
 import coe
 from benchmarks.planning.small_projects import CPU_TYPES, GPU_SPEEDS, GPU_TYPES, SmallProject, benchmark_project
-from coe.scheduler.request import single_model_cascade
+from coe.placement.request import single_model_cascade
 from coe.types import BatchTiming, Cascade, Profile, Profiles, Tier
 from tests.support import factories
 

@@ -20,7 +20,7 @@ from coe.cost.estimate import CoreTimes
 from coe.cost.gpu_time import BYTES, Work
 from coe.cost.sources import import_prices
 from coe.cost.sources.options import PriceOptions
-from coe.profiling.estimate import COPY_BYTES_PER_S, profiles_on
+from coe.members.profiling.estimate import COPY_BYTES_PER_S, profiles_on
 from coe.types import BatchTiming, Offer, Prices, Profile, Profiles
 from coe.types.variants import Precision
 

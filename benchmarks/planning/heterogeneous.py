@@ -16,7 +16,7 @@ from benchmarks.figures import publish
 from benchmarks.planning.imagenet_service import ImageNetService, add_arguments
 from coe.cli.console import quiet_solver
 from coe.cost.model import HOURS_PER_MONTH
-from coe.scheduler.month_search import cheapest_plan
+from coe.placement.month_search import cheapest_plan
 from coe.types.variants import Precision
 
 PRECISIONS = ("float32", "float16")

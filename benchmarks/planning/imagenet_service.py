@@ -17,7 +17,7 @@ from benchmarks.classifiers.cascades import Data, loaded
 from benchmarks.planning.hardware import as_served, hardware
 from coe.cascade.search import search
 from coe.cascade.space import Space
-from coe.scheduler.request import PlanRequest
+from coe.placement.request import PlanRequest
 from coe.types import Cascade, Front, FrontPoint, Member, Pool, Prices, Tier, Workload
 from coe.types.variants import Precision
 from coe.types.workloads import Payload

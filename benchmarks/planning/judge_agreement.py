@@ -17,14 +17,14 @@ from benchmarks.figures import publish
 from benchmarks.planning.mixed_projects import mixed_project
 from benchmarks.planning.resumable import Row, add_resume_arguments, run_seeds
 from coe.cli.console import quiet_solver
-from coe.planner.plan_builder import build_plan
-from coe.scheduler.acceptance import Judge
-from coe.scheduler.effort import Effort
-from coe.scheduler.fleet import cheapest_fleet
-from coe.scheduler.request import PlanRequest
-from coe.simulator.arrivals import poisson, stream
-from coe.simulator.compiled_run import run_compiled
-from coe.simulator.network import external_capacity_per_s
+from coe.placement.acceptance import Judge
+from coe.placement.effort import Effort
+from coe.placement.fleet import cheapest_fleet
+from coe.placement.request import PlanRequest
+from coe.placement.simulator.arrivals import poisson, stream
+from coe.placement.simulator.compiled_run import run_compiled
+from coe.placement.simulator.network import external_capacity_per_s
+from coe.placement.solver.plan_builder import build_plan
 from coe.types import Plan
 
 LONG_RUN_QUERIES = 1_000_000

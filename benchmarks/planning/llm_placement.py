@@ -26,17 +26,17 @@ from benchmarks.planning.melange import melange_usd_per_hour
 from coe.cli.console import quiet_solver
 from coe.cost import machines
 from coe.errors import Infeasible
+from coe.gateway.hosting.plan import command_of
+from coe.gateway.hosting.traffic import read_lengths, spread
 from coe.gateway.routes.proof import CHECKED
-from coe.project.servers.plan import command_of
-from coe.project.servers.traffic import read_lengths, spread
+from coe.io.storage.files import read_text
+from coe.placement.servers.options import OwnModel, options_of
+from coe.placement.servers.placement import Demand, place_servers
+from coe.placement.servers.queueing import Lengths, most_per_s
+from coe.placement.servers.routes import RouteLoad, ServedRoutes
+from coe.placement.servers.simulation import run_servers
+from coe.placement.simulator.arrivals import summary
 from coe.project.traces import read_trace
-from coe.servers.planning.options import OwnModel, options_of
-from coe.servers.planning.placement import Demand, place_servers
-from coe.servers.planning.queueing import Lengths, most_per_s
-from coe.servers.planning.routes import RouteLoad, ServedRoutes
-from coe.servers.planning.simulation import run_servers
-from coe.simulator.arrivals import summary
-from coe.storage.files import read_text
 from coe.types import BoolArray, Workload
 from coe.types.servers import ServedModel
 

@@ -20,8 +20,8 @@ import numpy as np
 from benchmarks.figures import publish, save
 from coe.cost.accelerators import accelerator
 from coe.cost.weight_bits import BYTES_OF_BITS, bits_in
-from coe.servers.planning.model_size import ModelSize
-from coe.servers.planning.speed import ERROR_FACTORS, ServerSpeed, estimated, fitted
+from coe.placement.servers.model_size import ModelSize
+from coe.placement.servers.speed import ERROR_FACTORS, ServerSpeed, estimated, fitted
 from coe.types.servers import USABLE_MEMORY, SpeedRun
 
 MODELS = {

@@ -18,16 +18,16 @@ from benchmarks.planning.small_projects import (
 )
 from coe.cascade.evaluate import route
 from coe.cost.estimate import COUNTED_ERROR, HEADROOM
-from coe.report.summarise import gather
-from coe.report.sums.ledger_totals import LedgerTotals
-from coe.report.sums.totals import CallTotals, Totals
-from coe.scheduler.corrections import batch_curves, corrected_profiles, reweighted
-from coe.scheduler.request import SPLIT, PlanRequest
-from coe.scheduler.schedule import schedule
-from coe.simulator import verify
-from coe.simulator.arrivals import poisson, stream
-from coe.simulator.compiled_run import CompiledRun, records_of, run_compiled
-from coe.simulator.figures import placements_of
+from coe.ledger.report.summarise import gather
+from coe.ledger.report.sums.ledger_totals import LedgerTotals
+from coe.ledger.report.sums.totals import CallTotals, Totals
+from coe.placement.corrections import batch_curves, corrected_profiles, reweighted
+from coe.placement.request import SPLIT, PlanRequest
+from coe.placement.schedule import schedule
+from coe.placement.simulator import verify
+from coe.placement.simulator.arrivals import poisson, stream
+from coe.placement.simulator.compiled_run import CompiledRun, records_of, run_compiled
+from coe.placement.simulator.figures import placements_of
 from coe.types import BatchTiming, FloatArray, IntArray, Plan, Profile, Profiles
 from coe.types.observations import Observations, ObservedReach
 from coe.types.tables import PredictionTable

@@ -13,10 +13,10 @@ import coe
 from benchmarks.planning.small_projects import CPU_TYPES, SmallProject, contested_project, escalated_per_s, with_link
 from coe.cost.deployments import planned_timing, queued_timing, replica_capacity, with_capacity
 from coe.cost.fees import HOSTED
-from coe.planner.pins import Pin
+from coe.placement.request import PlanRequest
+from coe.placement.solver.pins import Pin
 from coe.project.load.curve import read_load
 from coe.project.load.settings import LoadSettings
-from coe.scheduler.request import PlanRequest
 from coe.types import ApiPrice, Cascade, Member, Prices, Profile, Profiles, Scaling
 from coe.types.hardware import ServerScaling
 from coe.types.loads import LoadCurve

@@ -47,7 +47,7 @@ from benchmarks.planning.small_projects import CPU_TYPES, GPU_TYPES, SmallProjec
 from coe.cli.console import quiet_solver
 from coe.cost.machines import name_of
 from coe.cost.model import HOURS_PER_MONTH
-from coe.scheduler.request import single_model_cascade
+from coe.placement.request import single_model_cascade
 from coe.types import Offer, Prices, Profiles
 
 LAWS = ("faster model", "lower load", "lower price", "looser SLO", "one more type", "twice the load")

@@ -13,13 +13,13 @@ import numpy as np
 from benchmarks.planning.hard_projects import FIRST_HARD_SEED, draw_project
 from benchmarks.planning.small_projects import SmallProject, small_project
 from coe.cost.instance_types import as_spot
+from coe.cost.money import monthly_invoice_usd
 from coe.cost.paid_capacity import named_by_market
-from coe.planner.pins import Pins
+from coe.placement.month import with_month
+from coe.placement.month_search import cheapest_plan
+from coe.placement.solver.pins import Pins
 from coe.project.load.curve import read_load
 from coe.project.load.settings import LoadSettings
-from coe.report.money import monthly_invoice_usd
-from coe.scheduler.month import with_month
-from coe.scheduler.month_search import cheapest_plan
 from coe.types import Plan, Prices
 from coe.types.loads import LoadCurve
 

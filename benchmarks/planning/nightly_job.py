@@ -10,19 +10,19 @@ import numpy as np
 
 from benchmarks.planning.misestimated import Hour, MisestimatedProject
 from benchmarks.planning.shared_results import shared_results
-from coe.report.summarise import summarised
-from coe.report.sums.ledger_totals import LedgerTotals
-from coe.scheduler.automatic_target import Targets, automatic_targets
-from coe.scheduler.baseline import cheapest_single_model
-from coe.scheduler.corrections import batch_curves
-from coe.scheduler.evidence import ServedTraffic
-from coe.scheduler.plan_changes import is_needless, missing_evidence
-from coe.scheduler.reach_evidence import has_seen_whole_cycle, updated_reaches
-from coe.scheduler.schedule import peak_plan
-from coe.scheduler.served_baseline import baseline_inputs, solve_baseline
-from coe.scheduler.stored_timings import Estimates, current_timings
-from coe.scheduler.timing_evidence import updated_timings
-from coe.scheduler.trials import promising_type, untried_type, with_trial
+from coe.ledger.report.summarise import summarised
+from coe.ledger.report.sums.ledger_totals import LedgerTotals
+from coe.placement.automatic_target import Targets, automatic_targets
+from coe.placement.baseline import cheapest_single_model
+from coe.placement.corrections import batch_curves
+from coe.placement.evidence import ServedTraffic
+from coe.placement.plan_changes import is_needless, missing_evidence
+from coe.placement.reach_evidence import has_seen_whole_cycle, updated_reaches
+from coe.placement.schedule import peak_plan
+from coe.placement.served_baseline import baseline_inputs, solve_baseline
+from coe.placement.stored_timings import Estimates, current_timings
+from coe.placement.timing_evidence import updated_timings
+from coe.placement.trials import promising_type, untried_type, with_trial
 from coe.types import Plan
 from coe.types.batch_times import TimedBatch
 from coe.types.observations import Observations

@@ -24,9 +24,9 @@ from coe.cascade.certify import certify_all
 from coe.cascade.reduced import ReducedCascades
 from coe.cascade.search import search
 from coe.cli.console import quiet_solver
-from coe.scheduler.outages import with_outages
-from coe.scheduler.request import PlanRequest
-from coe.scheduler.schedule import schedule
+from coe.placement.outages import with_outages
+from coe.placement.request import PlanRequest
+from coe.placement.schedule import schedule
 
 IMAGES_PER_S = (30, 100, 1000)
 TEXTS_PER_S = (500, 5000)

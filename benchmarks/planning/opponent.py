@@ -39,11 +39,11 @@ from benchmarks.planning.small_projects import SmallProject
 from coe.cli.console import quiet_solver
 from coe.cost.capacity import holds_gpu_process, replica_gib, routers_needed, service_s
 from coe.cost.node_room import head_gib, usable_gib
-from coe.planner.pins import Pin, Pins
-from coe.planner.plan_builder import build_plan
-from coe.scheduler.acceptance import Judge
-from coe.scheduler.effort import Effort
-from coe.scheduler.fleet import cheapest_fleet
+from coe.placement.acceptance import Judge
+from coe.placement.effort import Effort
+from coe.placement.fleet import cheapest_fleet
+from coe.placement.solver.pins import Pin, Pins
+from coe.placement.solver.plan_builder import build_plan
 from coe.types import Cascade, Link, Offer, Placement, Plan, Prices, Profile, Sites
 from coe.types.hardware import FamilyQuota
 

@@ -24,15 +24,15 @@ import coe
 from coe.cascade.evaluate import route
 from coe.cli.console import quiet_solver
 from coe.cost.estimate import CoreTimes
+from coe.cost.money import dollars, monthly
 from coe.members.base import Batch, make_runner
 from coe.members.devices.assignment import CPU, placed_on
 from coe.members.preprocessing import apply_chains
-from coe.profiling.estimate import core_times, profiles_on
-from coe.profiling.steps import with_common_step_times
-from coe.profiling.timing_sample import representative
-from coe.project.classifiers.stages.timings import TIMING_S
-from coe.report.money import dollars, monthly
-from coe.scheduler.request import SPLIT
+from coe.members.profiling.estimate import core_times, profiles_on
+from coe.members.profiling.steps import with_common_step_times
+from coe.members.profiling.timing_sample import representative
+from coe.placement.request import SPLIT
+from coe.project.stages.timings import TIMING_S
 from coe.types import Cascade, Member
 from coe.types.tables import PredictionTable
 from coe.types.workloads import Payload

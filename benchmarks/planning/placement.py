@@ -32,15 +32,15 @@ from benchmarks.planning import exhaustive_placement
 from benchmarks.planning.hardware import Hardware, hardware, imagenet_throughputs, profile
 from benchmarks.planning.melange import melange_usd_per_hour
 from coe.cli.console import quiet_solver
-from coe.planner import branch_and_bound
-from coe.planner.check import check, price
-from coe.planner.columns import Column
-from coe.planner.conflicts import explain_infeasibility
-from coe.planner.dominance import without_dominated_offers
-from coe.planner.packing import on_cheapest_nodes
-from coe.planner.problem import PlacementProblem, Solution, build_problem
+from coe.placement.solver import branch_and_bound
+from coe.placement.solver.check import check, price
+from coe.placement.solver.columns import Column
+from coe.placement.solver.conflicts import explain_infeasibility
+from coe.placement.solver.dominance import without_dominated_offers
+from coe.placement.solver.packing import on_cheapest_nodes
+from coe.placement.solver.problem import PlacementProblem, Solution, build_problem
 from coe.types import Cascade, CascadeStats, Prices, Profiles, Tier, TokenLengths, TokenRate, Workload
-from tests.planner.random_problems import random_problem, with_markets_and_sites
+from tests.placement.solver.random_problems import random_problem, with_markets_and_sites
 
 PARTS = ("exact", "melange", "ways", "scale")
 EXACT, MELANGE, WAYS, SCALE, CANDIDATES = 500, 200, 200, 10, 50

@@ -12,8 +12,8 @@ import yaml
 import coe
 from benchmarks.planning.small_projects import SmallProject
 from coe.cost.machines import name_of
+from coe.cost.money import monthly, monthly_invoice_usd
 from coe.errors import Infeasible
-from coe.report.money import monthly, monthly_invoice_usd
 from tests.support import factories
 
 EXTRA_MODEL = "extra"

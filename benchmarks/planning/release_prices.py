@@ -26,10 +26,10 @@ from benchmarks.planning.judge_agreement import long_run_s
 from benchmarks.planning.month_projects import add_month_arguments
 from benchmarks.planning.resumable import Row, add_resume_arguments, run_seeds
 from benchmarks.planning.seed_prices import Job, Priced
-from coe.scheduler.acceptance import Judge
-from coe.scheduler.floors import max_load_per_s
-from coe.scheduler.request import PlanRequest
-from coe.simulator.month import resize, running_replicas
+from coe.placement.acceptance import Judge
+from coe.placement.floors import max_load_per_s
+from coe.placement.request import PlanRequest
+from coe.placement.simulator.month import resize, running_replicas
 from coe.types import Plan, Profile, Profiles
 
 ROOT = Path(__file__).parents[2]

@@ -27,9 +27,9 @@ from benchmarks.planning.nightly_job import NightlyJob
 from benchmarks.planning.resumable import Row, add_resume_arguments, run_seeds
 from coe.cli.console import quiet_solver
 from coe.errors import Infeasible
-from coe.report.sums.totals import Totals
-from coe.scheduler.evidence import REVISION, model_version
-from coe.scheduler.fleet import cheapest_fleet
+from coe.ledger.report.sums.totals import Totals
+from coe.placement.evidence import REVISION, model_version
+from coe.placement.fleet import cheapest_fleet
 from coe.types import Plan
 from coe.types.observations import Observations
 from coe.types.sums import HOUR_S

@@ -27,9 +27,9 @@ import numpy as np
 from benchmarks.figures import publish
 from coe.cost.accelerators import find
 from coe.errors import InvalidInput
-from coe.profiling.importers.options import ProfileOptions
-from coe.profiling.importers.timm import rows_of, work_of
-from coe.profiling.roofline import (
+from coe.members.profiling.importers.options import ProfileOptions
+from coe.members.profiling.importers.timm import rows_of, work_of
+from coe.members.profiling.roofline import (
     MeasuredBatch,
     WorkPerItem,
     check_measurements,

@@ -19,9 +19,9 @@ from benchmarks.planning.month_projects import month_plan, month_project, month_
 from benchmarks.planning.small_projects import SmallProject
 from coe.cli.console import quiet_solver
 from coe.cost.model import HOURS_PER_MONTH
-from coe.planner.plan_builder import build_plan
-from coe.scheduler.fleet import cheapest_fleet
-from coe.scheduler.request import single_model_cascade
+from coe.placement.fleet import cheapest_fleet
+from coe.placement.request import single_model_cascade
+from coe.placement.solver.plan_builder import build_plan
 from coe.types import Plan
 
 

@@ -8,9 +8,9 @@ from typing import Any
 from unittest.mock import patch
 
 from benchmarks.planning import misestimated
-from coe.scheduler import automatic_target, timing_evidence
-from coe.scheduler.request import PlanRequest
-from coe.scheduler.schedule import schedule
+from coe.placement import automatic_target, timing_evidence
+from coe.placement.request import PlanRequest
+from coe.placement.schedule import schedule
 
 
 @contextmanager

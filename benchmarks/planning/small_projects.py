@@ -11,8 +11,8 @@ import coe
 from coe.cascade.evaluate import route
 from coe.cost.account import Account
 from coe.errors import Infeasible
-from coe.scheduler.fleet import cheapest_fleet
-from coe.scheduler.request import SPLIT, PlanRequest, single_model_cascade
+from coe.placement.fleet import cheapest_fleet
+from coe.placement.request import SPLIT, PlanRequest, single_model_cascade
 from coe.types import BatchTiming, Cascade, Link, Plan, Prices, Profile, Profiles, Scaling, Sites, Tier, Workload
 from coe.types.hardware import FamilyQuota
 from coe.types.loads import LoadCurve

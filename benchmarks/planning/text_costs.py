@@ -27,7 +27,7 @@ from sklearn.pipeline import make_pipeline
 import coe
 from benchmarks.figures import publish
 from coe.cli.console import quiet_solver
-from coe.students.logistic import logistic_regression
+from coe.members.students.logistic import logistic_regression
 
 MACHINES = ("aws/c7i.xlarge", "aws/g4dn.xlarge", "aws/g6.xlarge", "aws/g5.xlarge")
 PRECISIONS = ("float32", "float16")

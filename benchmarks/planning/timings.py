@@ -5,7 +5,7 @@
 Each project is planned twice from scratch, with its rows sorted by class and shuffled. The first plan is served at its
 load.
 
-planned   `coe.planner.cpu_time`: the models, their replicas' work per call, the router, the proxy and the audits.
+planned   `cpu_time` of the solver: the models, their replicas' work per call, the router, the proxy and the audits.
 measured  The CPU time of these processes under load, minus their CPU time while idle.
 
 A forest takes about as long for a batch as for one row, so its CPU time per query depends on the batch size, which
@@ -31,9 +31,9 @@ import yaml
 import coe
 from benchmarks.figures import publish
 from benchmarks.planning.timing_projects import PROJECTS
+from coe.deploy.up.load_test import drive
 from coe.ledger import read_ledger
-from coe.planner.cpu_time import planned_cpu_time
-from coe.project.classifiers.serve.load_test import drive
+from coe.placement.solver.cpu_time import planned_cpu_time
 from coe.project.layout import LEDGER
 from coe.types import FloatArray, Plan
 from coe.types.records import BatchRun
@@ -125,8 +125,8 @@ def service_processes(project: coe.Project) -> dict[str, list[psutil.Process]]:
     """Return the processes of a running project's replicas, router and proxy, as its own cluster lists them."""
     import ray
 
-    from coe.deploy.connection import connected
     from coe.project.running import running
+    from coe.serving.cluster.connection import connected
 
     service = running(project)
     assert service is not None

@@ -93,7 +93,7 @@ def ray_data(folder: Path, table: Path, threshold: float) -> None:
     os.environ["RAY_DATA_PARQUET_FOOTER_NUM_ACTORS"] = "1"  # by default there are 32
     import ray.data
 
-    from coe.deploy.connection import start_here
+    from coe.serving.cluster.connection import start_here
 
     start_here()
     cascade = Cascade(folder, threshold)  # in tasks, since actors would hold the CPUs that reading needs

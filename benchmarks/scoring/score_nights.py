@@ -21,7 +21,7 @@ import pyarrow as arrow
 from pyarrow import parquet
 
 import coe
-from coe.report.jobs import Estimate
+from coe.ledger.report.jobs import Estimate
 from tests.scoring.provider import USD_PER_MILLION, Provider
 from tests.support.threaded_server import listening
 

@@ -26,9 +26,9 @@ from ray.serve.handle import DeploymentHandle
 
 from benchmarks.closed_loop import closed_loop
 from benchmarks.figures import publish
-from coe.deploy.connection import start_here
-from coe.deploy.local_cluster import free_port
-from coe.web.load import request_bytes
+from coe.io.web.load import request_bytes
+from coe.serving.cluster.connection import start_here
+from coe.serving.cluster.local_cluster import free_port
 
 EXAMPLE = Path(__file__).parents[2] / "deployments/own-ingress"
 CLIENTS = (1, 64)

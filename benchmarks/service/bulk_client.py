@@ -35,7 +35,7 @@ from PIL import Image
 
 import coe
 from benchmarks.figures import publish
-from coe.web.load import open_loop, request_bytes
+from coe.io.web.load import open_loop, request_bytes
 
 SLO_S = 1.0
 PLANNED_PER_S = 40

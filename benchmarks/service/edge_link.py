@@ -25,8 +25,8 @@ import yaml
 
 import coe
 from benchmarks.figures import publish
-from coe.cluster.labels import NODE_TYPE_LABEL
-from coe.deploy.local_cluster import free_port
+from coe.serving.cluster.labels import NODE_TYPE_LABEL
+from coe.serving.cluster.local_cluster import free_port
 from deployments.edge import train
 from tests.faults.slow_link import SlowLink, slow_link
 from tests.support.stock_cluster import BIN, HTTP_OPTIONS, START_NODE, StockCluster, stock_cluster

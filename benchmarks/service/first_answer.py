@@ -30,8 +30,8 @@ import psutil
 
 import coe
 from benchmarks.figures import publish
-from coe.cluster.keeper import KEEPER
 from coe.project.starter import write_starter
+from coe.serving.cluster.keeper import KEEPER
 from tests.support.stock_cluster import BIN, HTTP_OPTIONS, TIMEOUT_S, StockCluster, stock_cluster
 
 PORT = 8000

@@ -27,8 +27,8 @@ import numpy as np
 import yaml
 
 from benchmarks.figures import publish
-from coe.deploy.local_cluster import free_port
-from coe.report.reach import MIN_QUERIES
+from coe.ledger.report.reach import MIN_QUERIES
+from coe.serving.cluster.local_cluster import free_port
 from tests.support.stock_cluster import StockCluster, stock_cluster
 
 DIGITS = Path(__file__).parents[2] / "deployments/digits"

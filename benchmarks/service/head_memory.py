@@ -22,7 +22,7 @@ from pathlib import Path
 import psutil
 
 from benchmarks.figures import publish
-from coe.cluster.labels import SERVE_ENV
+from coe.serving.cluster.labels import SERVE_ENV
 
 PROGRAMS = Path(sys.executable).parent
 PORT = 6391

@@ -18,7 +18,7 @@ import yaml
 
 import coe
 from benchmarks.figures import publish
-from coe.simulator.router_run import RouterRun, run_routers
+from coe.placement.simulator.router_run import RouterRun, run_routers
 from coe.types.records import Answer, NodeSpan
 from coe.types.scenarios import Failures, NodeLoss, Scenario, Shortage, Slowdown
 

@@ -25,9 +25,9 @@ import yaml
 import coe
 from coe.cascade.evaluate import route
 from coe.cli.console import quiet_solver
-from coe.data.dataset import DataSet
-from coe.planner.cpu_time import planned_cpu_time
-from coe.project.classifiers.serve.load_test import drive
+from coe.deploy.up.load_test import drive
+from coe.io.data.dataset import DataSet
+from coe.placement.solver.cpu_time import planned_cpu_time
 from coe.types.records import Bench
 from deployments.measuring import CpuMeter, log_step, serving_processes
 

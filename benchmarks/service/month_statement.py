@@ -24,9 +24,9 @@ from pathlib import Path
 import coe
 from benchmarks.figures import publish
 from benchmarks.service.serving import plan_of
+from coe.deploy.services.statement import statement
 from coe.ledger import Ledger, LedgerLimits
-from coe.project.opening import kind_of
-from coe.project.statement import statement
+from coe.opening import kind_of
 from coe.types import Plan
 from coe.types.billing import month_period
 from coe.types.records import Answer, BatchRun, NodeSpan

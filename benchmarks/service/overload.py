@@ -22,8 +22,8 @@ import numpy as np
 
 from benchmarks.figures import publish
 from benchmarks.service.serving import NUMBERS, PAYLOAD, URL, plan_of, requests_of, running
-from coe.cluster.labels import SERVE_ENV
-from coe.web.load import open_loop
+from coe.io.web.load import open_loop
+from coe.serving.cluster.labels import SERVE_ENV
 
 SECONDS_PER_ITEM = 0.01
 CAPACITY_PER_S = 1 / SECONDS_PER_ITEM

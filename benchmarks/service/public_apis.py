@@ -16,8 +16,8 @@ from typing import Any
 
 from benchmarks.figures import publish
 from benchmarks.service import serving
-from coe.cluster.labels import NODE_TYPE_LABEL, SERVE_ENV
-from coe.utils.capabilities import PRIVATE_APIS_ENV
+from coe.serving.cluster.capabilities import PRIVATE_APIS_ENV
+from coe.serving.cluster.labels import NODE_TYPE_LABEL, SERVE_ENV
 from tests.support.stock_cluster import START_NODE, stock_cluster
 
 ROOT = Path(__file__).parents[2]

@@ -26,8 +26,8 @@ from scipy import stats
 from benchmarks.closed_loop import closed_loop
 from benchmarks.figures import publish
 from benchmarks.service.serving import PAYLOAD, WARM_UP_S, requests_of
-from coe.cluster.labels import SERVE_ENV
-from coe.deploy.local_cluster import free_port
+from coe.serving.cluster.labels import SERVE_ENV
+from coe.serving.cluster.local_cluster import free_port
 
 CLIENTS = 32
 TURN_S = 0.5

@@ -21,8 +21,8 @@ from benchmarks.figures import publish
 from benchmarks.service import serving
 from benchmarks.service.router_time import RouterSetup, in_turns, started
 from coe.cost.capacity import PROXY_QUERY_S, RouterTime
+from coe.io.web.load import request_bytes
 from coe.types import Plan
-from coe.web.load import request_bytes
 
 CLIENTS = 8
 SMALL_SIDE = 430

@@ -24,18 +24,18 @@ from benchmarks.closed_loop import closed_loop
 from benchmarks.figures import publish
 from benchmarks.service import serving
 from benchmarks.service.serving_apps import MAX_PER_BATCH, first_tier
-from coe.cluster.labels import SERVE_ENV
-from coe.deploy.applications import serve_details
+from coe.io.web.clock import now_s
+from coe.io.web.load import request_bytes
 from coe.router.audits import AuditSampler
 from coe.router.balancing import ROUTER
 from coe.router.queries import MemberReply
 from coe.serving.active_plan import ActivePlan
 from coe.serving.app import CascadeArgs, build
+from coe.serving.cluster.applications import serve_details
+from coe.serving.cluster.labels import SERVE_ENV
 from coe.serving.surroundings import ModelAccess
 from coe.types import Audits, Placement
 from coe.types.records import Answer
-from coe.web.clock import now_s
-from coe.web.load import request_bytes
 
 APPLICATION = "memory"
 AUDITS = Audits(share=0.01, usd_per_hour=1.0, alarm_above=0.1)

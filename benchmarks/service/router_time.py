@@ -47,22 +47,22 @@ from benchmarks.closed_loop import closed_loop
 from benchmarks.figures import publish
 from benchmarks.service import serving
 from benchmarks.service.serving_apps import MAX_PER_BATCH, first_tier
-from coe.profiling.stopwatch import core_speed
+from coe.io.web.load import open_loop
+from coe.io.web.web_server import ALLOCATIONS
+from coe.members.profiling.stopwatch import core_speed
+from coe.placement.simulator.arrivals import poisson, stream
 from coe.router.queries import MemberReply, holds_files
 from coe.serving.active_plan import ActivePlan
 from coe.serving.http.direct import DirectProtocol
 from coe.serving.http.number_arrays import loads
 from coe.serving.http.protocol import Service
+from coe.serving.http.serve_bypass import ServeBypass
 from coe.serving.http.web import application
 from coe.serving.replica_server import ReplicaServer
 from coe.serving.router_config import RouterSettings
 from coe.serving.surroundings import ModelAccess
 from coe.serving.transport import Address, ReplicaConnection
-from coe.simulator.arrivals import poisson, stream
 from coe.types import Access, Placement, Plan
-from coe.web.load import open_loop
-from coe.web.serve_bypass import ServeBypass
-from coe.web.web_server import ALLOCATIONS
 
 HERE = "127.0.0.1"
 CLIENTS = 64

@@ -29,17 +29,17 @@ import coe
 from benchmarks.figures import publish
 from benchmarks.service.ledger_records import START_S, records
 from benchmarks.service.serving import plan_of
+from coe.deploy.services.on_cluster import remember
+from coe.deploy.services.statement import statement
 from coe.ledger import Ledger, LedgerLimits, LedgerReader
 from coe.ledger.archive import archive
 from coe.ledger.lines import header_line
+from coe.ledger.report.summarise import summarise, summarised
+from coe.ledger.report.sums.ledger_totals import LedgerTotals
+from coe.ledger.report.views.focus import focus_csv
 from coe.ledger.summing import Tally
 from coe.ledger.sums_file import Position, SumsWriter
-from coe.project.on_cluster import remember
-from coe.project.opening import kind_of
-from coe.project.statement import statement
-from coe.report.summarise import summarise, summarised
-from coe.report.sums.ledger_totals import LedgerTotals
-from coe.report.views.focus import focus_csv
+from coe.opening import kind_of
 from coe.types.records import Answer, NodeSpan
 from coe.types.sums import HOUR_S
 

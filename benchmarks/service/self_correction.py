@@ -29,8 +29,8 @@ import httpx
 import yaml
 
 from benchmarks.figures import publish
-from coe.cluster.labels import NODE_TYPE_LABEL
-from coe.deploy.local_cluster import free_port
+from coe.serving.cluster.labels import NODE_TYPE_LABEL
+from coe.serving.cluster.local_cluster import free_port
 from tests.support.stock_cluster import START_NODE, StockCluster, stock_cluster
 
 LOAD_PER_S = 20

@@ -41,9 +41,10 @@ import numpy as np
 from benchmarks.closed_loop import closed_loop
 from benchmarks.figures import publish
 from benchmarks.service.serving_apps import CLASSES, ESCALATED, MAX_PER_BATCH
-from coe.cluster.labels import SERVE_ENV
-from coe.deploy import local_cluster
-from coe.deploy.connection import connect
+from coe.io.web.load import Load, open_loop, request_bytes
+from coe.serving.cluster import local_cluster
+from coe.serving.cluster.connection import connect
+from coe.serving.cluster.labels import SERVE_ENV
 from coe.types import (
     BatchTiming,
     Cascade,
@@ -61,7 +62,6 @@ from coe.types import (
 )
 from coe.types.pool import Column
 from coe.types.tables import PredictionTable
-from coe.web.load import Load, open_loop, request_bytes
 
 MEMBERS = ("first", "second", "third")
 OPTIONS = {"first": 0, "second": 1, "third": 2, "last": 0}

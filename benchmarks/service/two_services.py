@@ -23,8 +23,8 @@ import yaml
 
 from benchmarks.figures import publish
 from benchmarks.service.fresh_clones import SERVE_RUN, Team, add_noise, write_project
-from coe.deploy.local_cluster import free_port
-from coe.report.reach import MIN_QUERIES
+from coe.ledger.report.reach import MIN_QUERIES
+from coe.serving.cluster.local_cluster import free_port
 from tests.support.stock_cluster import BIN, LEAN, StockCluster, stock_cluster
 
 GUIDE = Path(__file__).parents[2] / "docs/replanning.md"

@@ -29,8 +29,8 @@ import yaml
 
 import coe
 from benchmarks.figures import publish
-from coe.cluster.labels import ACCELERATOR_LABEL, NODE_TYPE_LABEL, SERVE_ENV
-from coe.deploy.local_cluster import free_port
+from coe.serving.cluster.labels import ACCELERATOR_LABEL, NODE_TYPE_LABEL, SERVE_ENV
+from coe.serving.cluster.local_cluster import free_port
 from tests.support import factories
 from tests.support.stock_cluster import HTTP_OPTIONS, START_NODE, StockCluster, stock_cluster
 

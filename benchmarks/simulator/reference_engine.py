@@ -1,4 +1,4 @@
-"""The queueing engine in its readable form, to check `coe.simulator.compiled_engine` against.
+"""The queueing engine in its readable form, to check `coe.placement.simulator.compiled_engine` against.
 
 Queries, batches and replicas are objects on a virtual clock; the compiled engine does the same on arrays.
 
@@ -21,10 +21,10 @@ from dataclasses import dataclass, field
 import numpy as np
 
 from coe.cost.capacity import MAX_BATCH_WORK, half
+from coe.placement.simulator.compiled_engine import CallTable, Outcome
+from coe.placement.simulator.network import Network, QueryLoad
 from coe.router.capacity import ArrivalGaps
 from coe.router.circuit_breaker import PlacementPicker
-from coe.simulator.compiled_engine import CallTable, Outcome
-from coe.simulator.network import Network, QueryLoad
 from coe.types import FloatArray, IntArray
 
 

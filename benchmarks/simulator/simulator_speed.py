@@ -22,10 +22,10 @@ import simpy
 from benchmarks.figures import publish
 from benchmarks.simulator.reference_engine import Engine
 from coe.cascade.evaluate import Routing
+from coe.placement.simulator import compiled_engine
+from coe.placement.simulator.arrivals import poisson, stream
+from coe.placement.simulator.network import Network, QueryLoad
 from coe.router.capacity import ArrivalGaps
-from coe.simulator import compiled_engine
-from coe.simulator.arrivals import poisson, stream
-from coe.simulator.network import Network, QueryLoad
 
 MEMBERS = ((0.004, 0.005, 0.006), (0.012, 0.015), (0.03,))
 """Seconds of a batch of 16, by tier and member; a batch of one takes a quarter."""

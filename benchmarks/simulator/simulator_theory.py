@@ -15,10 +15,10 @@ from collections.abc import Callable
 import numpy as np
 
 from benchmarks.figures import publish
-from coe.simulator import compiled_engine
-from coe.simulator.arrivals import poisson, stream
-from coe.simulator.figures import interval
-from tests.simulator.queueing_case import alike, load, network
+from coe.placement.simulator import compiled_engine
+from coe.placement.simulator.arrivals import poisson, stream
+from coe.placement.simulator.figures import interval
+from tests.placement.simulator.queueing_case import alike, load, network
 
 Factors = Callable[[np.random.Generator, int], np.ndarray]
 """Service times in units of their mean."""

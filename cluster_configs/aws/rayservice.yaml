@@ -25,7 +25,7 @@ spec:
     http_options:
       host: 0.0.0.0
       port: 8000
-      request_timeout_s: 10.0
+      request_timeout_s: 1200.0
     applications:
     - name: digits
       route_prefix: /
@@ -682,11 +682,11 @@ spec:
             coe.dev/service: digits
             coe.dev/rayservice: digits
             coe_project: digits
-            coe.dev/revision: rdd043ec4bf48
+            coe.dev/revision: r807bd3b95a10
         spec:
           containers:
           - name: ray-head
-            image: coe-digits:97d9554aa26b
+            image: coe-digits:0da8c6113f54
             env:
             - name: RAY_SERVE_THROUGHPUT_OPTIMIZED
               value: '1'
@@ -734,6 +734,7 @@ spec:
             - name: tokens
               mountPath: /home/ray/access
               readOnly: true
+          enableServiceLinks: false
           volumes:
           - name: tokens
             secret:
@@ -778,7 +779,7 @@ spec:
         spec:
           containers:
           - name: ray-worker
-            image: coe-digits:97d9554aa26b
+            image: coe-digits:0da8c6113f54
             env:
             - name: RAY_SERVE_THROUGHPUT_OPTIMIZED
               value: '1'
@@ -822,6 +823,7 @@ spec:
             - name: tokens
               mountPath: /home/ray/access
               readOnly: true
+          enableServiceLinks: false
           volumes:
           - name: tokens
             secret:

@@ -25,7 +25,7 @@ spec:
     http_options:
       host: 0.0.0.0
       port: 8000
-      request_timeout_s: 10.0
+      request_timeout_s: 1200.0
     applications:
     - name: digits
       route_prefix: /
@@ -653,11 +653,11 @@ spec:
             coe.dev/service: digits
             coe.dev/rayservice: digits
             coe_project: digits
-            coe.dev/revision: rea71419adf6a
+            coe.dev/revision: ra7a4498a338c
         spec:
           containers:
           - name: ray-head
-            image: coe-digits:c4f67daf41da
+            image: coe-digits:72904a332df4
             env:
             - name: RAY_SERVE_THROUGHPUT_OPTIMIZED
               value: '1'
@@ -705,6 +705,7 @@ spec:
             - name: tokens
               mountPath: /home/ray/access
               readOnly: true
+          enableServiceLinks: false
           volumes:
           - name: tokens
             secret:

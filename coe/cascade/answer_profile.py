@@ -2,7 +2,7 @@
 
 Only the first tier is profiled. Every query passes it, so its shares do not depend on overload, on `tighten` or on
 shadow mode. The rows are a finite sample, so each share has confidence bounds, which all hold together with
-probability `1 - PROFILE_DELTA`. `coe.report.sums.shift` tests the live shares against these bounds.
+probability `1 - PROFILE_DELTA`. `coe.ledger.report.sums.shift` tests the live shares against these bounds.
 """
 
 from __future__ import annotations

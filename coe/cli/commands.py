@@ -14,14 +14,14 @@ import typer
 from coe.cli.consent import ask_first, is_attended
 from coe.cli.console import HERE, Folder, Yes, place, refuse_together, say, set_project, show, steps
 from coe.errors import InvalidInput, Problem, is_cluster_folder
+from coe.gateway.project.kind import Gateway
+from coe.io.storage import files
+from coe.opening import kind_of
 from coe.project.file import FILE
 from coe.project.folder import ProjectFolder, locked, run_as_reader
-from coe.project.gateway.kind import Gateway
 from coe.project.kind import BenchOptions, Output, PlanOptions, ProjectKind, ReportOptions, SimulateOptions, json_text
-from coe.project.opening import kind_of
 from coe.project.quantities import increase, per_second
 from coe.project.services import naming_application
-from coe.storage import files
 from coe.types.billing import REPORT_SETTINGS
 
 AsJson = Annotated[bool, typer.Option("--json", help="Print JSON.")]
@@ -54,7 +54,7 @@ def init(
       coe init --model unitary/toxic-bert
       coe init --llm try-it && cd try-it && coe gateway
     """
-    from coe.data.image_folders import count_images
+    from coe.io.data.image_folders import count_images
     from coe.members.discovery import models_in
     from coe.project.consent import agree_to_folder
     from coe.project.starter import write_proposal, write_starter
@@ -135,7 +135,7 @@ def check(
 def _check_log(log: Path, more: Sequence[Path], *, yes: bool, per_month: float | None) -> None:
     """The verdict on a route of this folder's coe.yaml, from a log; without routes, what the log itself says."""
     from coe.cli.judging import person_judge
-    from coe.project.gateway.log_check import check_log, overview
+    from coe.gateway.project.log_check import check_log, overview
 
     reading = f"reading {log.name}"
     if not (HERE / FILE).exists() or not isinstance(kind_of(ProjectFolder(HERE)), Gateway):
@@ -212,7 +212,7 @@ def forget(
     Example:
       coe forget shop
     """
-    from coe.project.gateway.bills import forget as forget_client
+    from coe.gateway.project.bills import forget as forget_client
 
     forget_client(ProjectFolder(folder), client)
     say(
@@ -236,8 +236,8 @@ def down(
       coe down
       coe down --name staging
     """
-    from coe.project.shutdown import describe_other_service
-    from coe.project.shutdown import down as end
+    from coe.deploy.services.shutdown import describe_other_service
+    from coe.deploy.services.shutdown import down as end
 
     set_project(folder)
     with naming_application(name):
@@ -304,7 +304,7 @@ def report(
         with naming_application(name):
             _print_statement(folder, month, exports or (), html, focus=focus, as_json=as_json)
         return
-    from coe.project.classifiers.scoring.records import job_report
+    from coe.project.job_records import job_report
 
     if benched:  # compares with the models' answers, and makes them again where the models have changed
         ask_first(folder)
@@ -318,9 +318,14 @@ def _print_statement(
     folder: Path, month: str | None, exports: Sequence[Path], html: Path | None, *, focus: bool, as_json: bool
 ) -> None:
     """Print a project's statement as text, FOCUS or JSON. With `html`, write it as a page instead."""
-    from coe.project.statement import statement
-    from coe.report.views.focus import focus_csv
-    from coe.report.views.statement import reconciliation_notes, render_statement, statement_as_dict, statement_page
+    from coe.deploy.services.statement import statement
+    from coe.ledger.report.views.focus import focus_csv
+    from coe.ledger.report.views.statement import (
+        reconciliation_notes,
+        render_statement,
+        statement_as_dict,
+        statement_page,
+    )
 
     with _opened_for_report(folder) as kind:
         kind.project.progress("reading the charges", 0, 1)
@@ -411,7 +416,7 @@ def plan(
       coe plan --write cluster
       coe plan --measure 10.0.0.5:6379
     """
-    from coe.scheduler.what_if import parse_changes
+    from coe.placement.what_if import parse_changes
 
     changes = parse_changes([*(what_if or ()), *(word for word in words or () if "=" in word)])
     folders = [word for word in words or () if "=" not in word]
@@ -547,7 +552,7 @@ def _opened_for_report(folder: Path) -> Iterator[ProjectKind]:
             yield kind
         return
 
-    from coe.project.classifiers.serve.deployed_project import DeployedProject
+    from coe.deploy.up.deployed_project import DeployedProject
 
     set_project(folder)
     is_cluster_folder.set(True)

@@ -19,10 +19,10 @@ def ask_first(folder: Path, *, yes: bool = False) -> None:
     Without a terminal it says what that is, and the verb goes on, unless a secret of another service would be sent. Raises
     `InvalidInput` there, and where the user does not agree.
     """
+    from coe.opening import kind_of
     from coe.project.consent import agree, agree_to_folder, new_actions
     from coe.project.file import FILE
     from coe.project.folder import ProjectFolder
-    from coe.project.opening import kind_of
 
     set_project(folder)
     new = new_actions(folder, kind_of(ProjectFolder(folder)).actions)

@@ -26,8 +26,8 @@ from rich.text import Text
 from typer.core import TyperCommand
 
 from coe.errors import InvalidInput, Problem, command_folder
-from coe.storage import files
-from coe.utils.progress import Activity, Announcement, UnevenStep
+from coe.io.storage import files
+from coe.project.progress import Activity, Announcement, UnevenStep
 
 
 @dataclass

@@ -30,13 +30,13 @@ def doctor(
       coe doctor
       coe doctor --address 127.0.0.1:6379
     """
-    from coe.deploy import local_cluster
     from coe.deploy.doctor import examine
+    from coe.deploy.services.shutdown import served_as
+    from coe.opening import kind_of
     from coe.project.file import FILE
     from coe.project.folder import ProjectFolder
-    from coe.project.opening import kind_of
     from coe.project.running import running
-    from coe.project.shutdown import served_as
+    from coe.serving.cluster import local_cluster
 
     project = ProjectFolder(".") if address is None and Path(FILE).exists() else None
     service = None if project is None else running(project)
@@ -59,7 +59,7 @@ def doctor(
 
 def _deployed_address(project: ProjectFolder | None) -> str | None:
     """Return `RAY_ADDRESS`, or else the cluster of the project's latest deployment if it is still there."""
-    from coe.deploy.reachability import is_reachable
+    from coe.serving.cluster.reachability import is_reachable
 
     service = None if project is None else project.cache.service
     is_deployed = service is not None and is_reachable(service.cluster)
@@ -68,12 +68,12 @@ def _deployed_address(project: ProjectFolder | None) -> str | None:
 
 def _planned_nodes() -> tuple[Plan | None, list[Offer]]:
     """Return the plan that was deployed or else checked last, and the instance types that the project names."""
+    from coe.deploy.services.deployment_record import RECORD_FILE, DeploymentRecord
     from coe.errors import InvalidInput
-    from coe.project.classifiers.deployment_record import RECORD_FILE, DeploymentRecord
+    from coe.io.storage import files
     from coe.project.folder import ProjectFolder
     from coe.project.offers import named_offers
     from coe.project.served_plan import last_served
-    from coe.storage import files
 
     served = None
     try:
@@ -87,9 +87,9 @@ def _planned_nodes() -> tuple[Plan | None, list[Offer]]:
 
 def _print_if_outdated(project: ProjectFolder | None) -> None:
     """Print a notice if the project is being served, and its files have changed since."""
+    from coe.deploy.services.deployed_files import outdated_notice
+    from coe.deploy.services.on_cluster import collect
     from coe.errors import Unavailable
-    from coe.project.deployed_files import outdated_notice
-    from coe.project.on_cluster import collect
     from coe.project.served_plan import last_served
 
     plan = None if project is None else last_served(project.cache)

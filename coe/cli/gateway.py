@@ -31,14 +31,14 @@ def gateway(
     """
     from coe.gateway.capacity import most_requests
     from coe.gateway.process import serve
+    from coe.gateway.project.access_notes import access_notes
+    from coe.gateway.project.config import standalone_config
+    from coe.gateway.project.kind import Gateway
+    from coe.gateway.project.prompts import who_gets_prompts
+    from coe.io.web.open_files import allow_open_files
+    from coe.opening import kind_of
     from coe.project.file import FILE
     from coe.project.folder import ProjectFolder
-    from coe.project.gateway.access_notes import access_notes
-    from coe.project.gateway.config import standalone_config
-    from coe.project.gateway.kind import Gateway
-    from coe.project.gateway.prompts import who_gets_prompts
-    from coe.project.opening import kind_of
-    from coe.web.open_files import allow_open_files
 
     ask_first(folder, yes=yes)
     project = ProjectFolder(folder)

@@ -13,7 +13,7 @@ from coe.cli.main import OPTIONS
 from coe.cli.prices import prices
 from coe.cli.request_traces import lengths, trace
 from coe.errors import InvalidInput, Problem
-from coe.storage import files
+from coe.io.storage import files
 from coe.types import Profile
 from coe.types.tables import Sample
 
@@ -86,8 +86,8 @@ def profiles(
       coe import profiles perf-analyzer b1.csv b8.csv --batch-size 1 --batch-size 8 --member resnet50 \\
           --accelerator T4 --memory-gib 2 --date 2026-11-01
     """
-    from coe.profiling.importers import import_profiles
-    from coe.profiling.importers.options import ProfileOptions
+    from coe.members.profiling.importers import import_profiles
+    from coe.members.profiling.importers.options import ProfileOptions
 
     names = tuple(member or ())
     asked = ProfileOptions(
@@ -136,7 +136,7 @@ def speeds(
     Example:
       coe import speeds c1.json c16.json c64.json --accelerator L40S --model qwen
     """
-    from coe.profiling.importers.server_runs import imported_server
+    from coe.members.profiling.importers.server_runs import imported_server
     from coe.types.servers import ServerSpeeds
 
     timed, skipped = imported_server(paths, model, accelerator, devices, today(), skip_unusable=skip_unusable)

@@ -20,7 +20,7 @@ from rich.table import Table
 from coe.cli.console import place, say, settings, today, wrote
 from coe.cli.import_options import Day, Many, Skip, Source, notify, our_names
 from coe.errors import InvalidInput, Problem, Unavailable
-from coe.storage import files
+from coe.io.storage import files
 from coe.types import ApiPrice, Offer, Prices
 from coe.types.hardware import age_days
 

@@ -6,7 +6,7 @@ from dataclasses import replace
 from pathlib import Path
 
 from coe.errors import Problem, Remedy, model_location
-from coe.storage.proposed_keys import Keys, ModelKeys
+from coe.io.storage.proposed_keys import Keys, ModelKeys
 
 
 def expand_short_entry(problem: Problem, folder: Path) -> Problem:

@@ -11,8 +11,8 @@ import typer
 
 from coe.cli.console import Out, place, wrote
 from coe.errors import InvalidInput, Problem
+from coe.io.storage import files
 from coe.project.traces import Unit, read_trace
-from coe.storage import files
 
 
 def lengths(
@@ -40,7 +40,7 @@ def lengths(
     import yaml
 
     from coe.cost.sources.table import rows
-    from coe.servers.planning.lengths import length_classes
+    from coe.placement.servers.lengths import length_classes
     from coe.types import Workload
 
     problems: list[Problem] = []
@@ -87,7 +87,7 @@ def trace(
       coe import trace requests.csv.gz --time-column timestamp --time-unit iso -o trace.csv
       coe import trace requests.csv --time-column t_ms --time-unit ms --sort --workload workload.yaml
     """
-    from coe.simulator.arrivals import replay, summary
+    from coe.placement.simulator.arrivals import replay, summary
     from coe.types import Workload
 
     raw, names = read_trace(path, time_column, time_unit, item_column)

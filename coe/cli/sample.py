@@ -10,8 +10,8 @@ import typer
 from coe.cli.commands import Name, _locked, _print
 from coe.cli.consent import ask_first, is_attended
 from coe.cli.console import HERE, Folder, Yes
+from coe.deploy.commands import Classifiers
 from coe.errors import InvalidInput, Problem
-from coe.project.classifiers.kind import Classifiers
 from coe.project.services import naming_application
 
 
@@ -37,7 +37,7 @@ def sample(
       coe sample
       coe sample --recertify && coe up
     """  # noqa: D301  (Click reads the escape, and keeps the example's lines)
-    from coe.project.classifiers.live import recertify as steps
+    from coe.deploy.retraining import recertify as steps
 
     if labels is not None and not recertify:
         raise InvalidInput(Problem("--labels", "applies only with --recertify", str(labels), "add --recertify"))

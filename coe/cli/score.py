@@ -12,7 +12,7 @@ from coe.cli.console import HERE, Yes, paused, say, show, steps
 from coe.project.kind import json_text
 
 if TYPE_CHECKING:
-    from coe.report.jobs import Estimate
+    from coe.ledger.report.jobs import Estimate
 
 
 def score(
@@ -71,7 +71,7 @@ def score(
       coe score reviews/ -o scored/ --differs 2% --overwrite --max-usd 20
       coe score s3://bucket/reviews -o scored.parquet --deadline 6h --address 10.0.0.1:6379
     """
-    from coe.project.classifiers.scoring import api
+    from coe.scoring.jobs import api
 
     def confirm(estimate: Estimate) -> bool:
         with paused():

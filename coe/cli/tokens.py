@@ -10,8 +10,8 @@ import typer
 from coe.cli.console import say, with_common_flags, wrote
 from coe.cli.main import OPTIONS
 from coe.errors import InvalidInput, Problem
-from coe.storage import files
-from coe.storage.parsing import flow_yaml
+from coe.io.storage import files
+from coe.io.storage.parsing import flow_yaml
 from coe.types import BearerTokens
 
 app = typer.Typer(
@@ -50,8 +50,8 @@ def new(
     """
     from pydantic import ValidationError
 
+    from coe.io.web.tokens import new_token, token_entry
     from coe.project.file import FILE, read_project
-    from coe.web.tokens import new_token, token_entry
 
     token = new_token()
     try:

@@ -3,8 +3,8 @@
 Ray packs replicas by one fraction of a GPU, and may put any of them together. That fraction, the *reservation*, always
 covers a replica's memory. The plan's time shares then hold in every arrangement if either of these is true:
 
-1. Each replica's memory fits in its time share, which is then also its reservation. `coe.planner.fitted_shares`
-   chooses shares that waste little of it.
+1. Each replica's memory fits in its time share, which is then also its reservation.
+   `coe.placement.solver.fitted_shares` chooses shares that waste little of it.
 2. All replicas with less than a whole GPU of their instance type fit on one GPU together, by time and by memory. They
    are *colocated*, and divide that GPU's memory by need.
 """

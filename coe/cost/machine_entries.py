@@ -12,7 +12,7 @@ from coe.cost.instance_types import SPOT_SUFFIX
 from coe.cost.price_list import name_of, price_list
 from coe.cost.rentals import checked
 from coe.errors import InvalidInput, Problem, similar_names
-from coe.storage.parsing import flow_yaml
+from coe.io.storage.parsing import flow_yaml
 from coe.types import Offer
 from coe.types.base import NAME
 from coe.types.hardware import OWN_PRICE

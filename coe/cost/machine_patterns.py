@@ -21,7 +21,7 @@ from coe.cost.machine_entries import (
 )
 from coe.cost.price_list import name_of
 from coe.errors import InvalidInput, Problem
-from coe.storage.parsing import flow_yaml
+from coe.io.storage.parsing import flow_yaml
 from coe.types import Offer
 
 

@@ -4,12 +4,12 @@
     monthly cost = 730 h x mean hourly cost + mistakes      `monthly_usd`
     saving       = 1 - monthly cost / the baseline's        `saved_share`
 
-`coe.report.money.monthly` applies these formulas to a plan and its baseline. The mean hourly costs come from:
+`coe.cost.money.monthly` applies these formulas to a plan and its baseline. The mean hourly costs come from:
 
                         the plan                        the baseline
-    a constant load     `coe.planner.plan_builder`      `coe.scheduler.baseline`
-    a varying load      `coe.simulator.month`           the same replay, on its own fleet
-    recorded traffic    `coe.report.pricing.bill`       `coe.report.pricing.baseline`
+    a constant load     `coe.placement.solver.plan_builder`      `coe.placement.baseline`
+    a varying load      `coe.placement.simulator.month`           the same replay, on its own fleet
+    recorded traffic    `coe.ledger.report.pricing.bill`       `coe.ledger.report.pricing.baseline`
 
 This is the *allocation* cost, which bills whole nodes. The *usage* cost bills only a replica's busy time, at the price
 of its share of a device (`usd_per_busy_s`). It ranks cascades before there is a plan (`unit_costs`), and divides the

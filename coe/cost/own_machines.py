@@ -20,7 +20,7 @@ from coe.cost import accelerators
 from coe.cost.mig import gpu_fraction
 from coe.cost.rentals import MAX_NAME, checked, cpu_name
 from coe.errors import InvalidInput, Problem, similar_names
-from coe.storage.parsing import flow_yaml
+from coe.io.storage.parsing import flow_yaml
 from coe.types import Offer
 
 REQUIRED_KEYS = ("vcpus", "memory_gib", "usd_per_hour")

@@ -7,7 +7,7 @@ from __future__ import annotations
 
 from collections.abc import Iterable, Mapping, Sequence
 
-from coe.storage.migrations.plans import idle_node_type
+from coe.io.storage.migrations.plans import idle_node_type
 from coe.types import CostLine, Offer, Plan
 from coe.types.hardware import ALWAYS_PAID
 

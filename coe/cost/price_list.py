@@ -9,7 +9,7 @@ from pathlib import Path
 import yaml
 
 from coe.cost import instance_types
-from coe.storage import files
+from coe.io.storage import files
 from coe.types import Fleet, Offer, Prices
 
 PRICE_LIST = Path(__file__).with_name("prices.json")

@@ -1,11 +1,10 @@
-"""The operator's tools: `serve.yaml`, clusters, and the files that start them.
+"""Deploys, updates, rolls back and retrains a project's service.
 
-=================  ============================================================================================
-`build`            `serve.yaml` from a plan, and the folder of cluster files beside it
-`cluster_files`    the texts of these files: `launcher` (AWS, Google Cloud), `kuberay`
-`service`          deploys on a cluster, waits until it answers, and stops it
-`local_cluster`    a Ray cluster on this machine that simulates a mixed fleet
-`profile`          times every member on every accelerator of a cluster
-`doctor`           what this machine or a cluster has and lacks
-=================  ============================================================================================
+commands      what `coe check`, `plan`, `up` and `report` do for a project of classifiers
+up/           the steps that `coe up`, `serve run`, `serve deploy` and `bind` share, from `deployment` on
+services/     which service a command means, its record and its bills
+retraining/   new certificates and students from live traffic
+build         `serve.yaml` and the folder of cluster files; manifests/ has KubeRay, `ray up` and systemd
+flow          applies a change in Ray Serve, and waits until the service answers
+doctor        what this machine or a cluster lacks
 """

@@ -9,13 +9,13 @@ from typing import Any
 
 from ray.serve import Application
 
-from coe.cluster import node_notes
-from coe.cluster.deployment_names import with_prefix
-from coe.cluster.nodes import Matching, Places
 from coe.deploy.http_proxy import RESTART, HttpProxy, proxy_of
 from coe.deploy.package_reuse import RuntimeEnv, reuse_packages, running_envs, submitted_envs, with_kept_envs
 from coe.errors import InvalidInput, Problem, Unavailable
 from coe.serving.app import CascadeArgs, application_on
+from coe.serving.cluster import node_notes
+from coe.serving.cluster.deployment_names import with_prefix
+from coe.serving.cluster.nodes import Matching, Places
 from coe.serving.occupancy import connected_nodes, match_connected
 
 

@@ -20,9 +20,6 @@ import ray
 from ray.serve import Application, Deployment
 from ray.serve.exceptions import RayServeException
 
-from coe.cluster.deployment_names import name_conflict, planned_name, prefix_of
-from coe.cluster.keeper import KEEPER
-from coe.deploy import applications, service
 from coe.deploy.blueprint import Blueprint
 from coe.deploy.config_updates import rebuild
 from coe.deploy.rolling_update import (
@@ -33,12 +30,13 @@ from coe.deploy.rolling_update import (
     update_at_once,
     update_in_steps,
 )
-from coe.deploy.served_plans import plan_of
 from coe.errors import Unavailable
 from coe.router.balancing import ROUTER
-from coe.utils import private_api
-from coe.utils.capabilities import private_api_remedy, uses_private_apis
-from coe.utils.private_api import (
+from coe.serving.cluster import applications, private_api, service
+from coe.serving.cluster.capabilities import private_api_remedy, uses_private_apis
+from coe.serving.cluster.deployment_names import name_conflict, planned_name, prefix_of
+from coe.serving.cluster.keeper import KEEPER
+from coe.serving.cluster.private_api import (
     BuiltApplication,
     application_being_built,
     call_around_serve_run,
@@ -46,7 +44,8 @@ from coe.utils.private_api import (
     replica_counts,
     with_config_overrides,
 )
-from coe.utils.private_controller import deployment_statuses, submit_beside
+from coe.serving.cluster.private_controller import deployment_statuses, submit_beside
+from coe.serving.cluster.served_plans import plan_of
 
 _WORKING = ("HEALTHY", "UPSCALING", "DOWNSCALING")
 

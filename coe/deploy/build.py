@@ -20,14 +20,22 @@ import ray
 from ray.serve.schema import ServeDeploySchema
 
 import coe
-from coe.cluster.labels import NODE_TYPE_LABEL, SERVE_ENV, replica_options
 from coe.deploy.image import PROGRAM, PROJECT, PROJECT_URI, for_installed_ray
 from coe.deploy.image import WRITTEN_IMPORT_PATH as WRITTEN_IMPORT_PATH
 from coe.deploy.manifests.cluster_files import NAMES, RAY_SERVICE, cluster_files, code_uri, comment, first_line
 from coe.deploy.manifests.kept_plan import written_service
 from coe.deploy.manifests.kuberay import check_ray_service
 from coe.deploy.manifests.updates import restart_notes
-from coe.deploy.node_groups import (
+from coe.deploy.package_reuse import package_digests
+from coe.deploy.wheel import WHEEL, write_wheel
+from coe.errors import InvalidInput, Problem
+from coe.io.storage.files import to_yaml, write_atomically, write_text
+from coe.members.code import check_unchanged
+from coe.router.admission import proxy_timeout_s
+from coe.router.audits import AuditSampler
+from coe.serving.cluster import capabilities
+from coe.serving.cluster.labels import NODE_TYPE_LABEL, SERVE_ENV, replica_options
+from coe.serving.cluster.node_groups import (
     FOLDER,
     LOOPBACKS,
     MARK,
@@ -38,22 +46,14 @@ from coe.deploy.node_groups import (
     gate_digests,
     gate_files,
 )
-from coe.deploy.package import IN_IMAGE, MARKER
-from coe.deploy.package_reuse import package_digests
-from coe.deploy.wheel import WHEEL, write_wheel
-from coe.errors import InvalidInput, Problem
-from coe.members.code import check_unchanged
-from coe.router.admission import proxy_timeout_s
-from coe.router.audits import AuditSampler
+from coe.serving.cluster.package import IN_IMAGE, MARKER
 from coe.serving.http.v2.messages import SERVICER
 from coe.serving.readiness import ReadinessRule
 from coe.serving.scaling_policy import ROUTER
-from coe.storage.files import to_yaml, write_atomically, write_text
 from coe.types import Access, Audits, BearerTokens, LedgerLimits, Offer, Plan, Scaling, Tracing
 from coe.types.clients import ClientSettings
 from coe.types.hardware import provenance
 from coe.types.servers import AnyPlan, ServerPlan
-from coe.utils import capabilities
 
 IMPORT_PATH = "coe.serving.app:build"
 APPLICATION = "coe"

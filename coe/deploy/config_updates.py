@@ -24,13 +24,12 @@ from ray.serve import Application
 from ray.serve.exceptions import RayServeException
 from ray.serve.schema import ServeApplicationSchema
 
-from coe.deploy import applications, service
 from coe.deploy.blueprint import Blueprint
 from coe.deploy.rolling_update import is_serving, replaces_replicas, update_at_once, update_in_steps
 from coe.errors import InvalidInput, Problem
-from coe.utils import private_api
-from coe.utils.capabilities import uses_private_apis
-from coe.utils.private_api import keep_versions, replica_counts, with_config_overrides
+from coe.serving.cluster import applications, private_api, service
+from coe.serving.cluster.capabilities import uses_private_apis
+from coe.serving.cluster.private_api import keep_versions, replica_counts, with_config_overrides
 
 LATEST = "read-on-every-deploy"
 """The `version` of entries that have none in the user's file."""

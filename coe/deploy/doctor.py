@@ -18,32 +18,32 @@ from typing import Any, Literal
 
 import ray
 
-from coe.cluster.autoscaler import read_autoscaler
-from coe.cluster.labels import ACCELERATOR_LABEL, CPU_SHARE_ENV, SERVE_ENV
-from coe.cluster.node_notes import ENLARGE_NODES
-from coe.cluster.node_types import declared_offer
-from coe.cluster.nodes import Matching, Node
-from coe.cluster.pending import next_step
-from coe.cluster.small_nodes import memory_warnings, obstacles
 from coe.cost.pods import describe_price, is_divisible
 from coe.deploy import gpu_check
-from coe.deploy.applications import applications
-from coe.deploy.connection import connected
 from coe.deploy.gpu_check import GpuReport, tried_gpus
 from coe.deploy.manifests.systemd import LINK_OUTAGE, SUPERVISE, remote_node_types
-from coe.deploy.pending_replicas import pending_deployments
-from coe.deploy.proxy_files import proxy_fallback
-from coe.deploy.service import Rollout, ask, head, json_object, rollout
 from coe.errors import Command, InvalidInput
+from coe.io.storage import files
+from coe.io.web.open_files import PROXY_DEFAULT, PROXY_ENV
 from coe.members.devices.local_hardware import cpu_name, listed_gpus
+from coe.serving.cluster import capabilities
+from coe.serving.cluster.applications import applications
+from coe.serving.cluster.autoscaler import read_autoscaler
+from coe.serving.cluster.connection import connected
+from coe.serving.cluster.labels import ACCELERATOR_LABEL, CPU_SHARE_ENV, SERVE_ENV
+from coe.serving.cluster.node_notes import ENLARGE_NODES
+from coe.serving.cluster.node_types import declared_offer
+from coe.serving.cluster.nodes import Matching, Node
+from coe.serving.cluster.pending import next_step
+from coe.serving.cluster.pending_replicas import pending_deployments
+from coe.serving.cluster.proxy_files import proxy_fallback
+from coe.serving.cluster.service import Rollout, ask, head, json_object, rollout
+from coe.serving.cluster.small_nodes import memory_warnings, obstacles
 from coe.serving.inventory import read_nodes
-from coe.storage import files
 from coe.types import FrozenModel, Offer, Plan
 from coe.types.base import significant
 from coe.types.load_limits import LoadLimit, load_limits
-from coe.utils import capabilities
 from coe.utils.release import release_id
-from coe.web.open_files import PROXY_DEFAULT, PROXY_ENV
 
 REQUIRED = ("ray", "uvicorn", "numpy", "scipy", "pydantic", "protobuf")
 EXTRAS = ("torch", "safetensors", "scikit-learn")

@@ -13,11 +13,11 @@ from typing import Any
 
 from ray.serve import RunTarget
 
-from coe.deploy import applications, service
-from coe.deploy.applications import Served
 from coe.deploy.rolling_update import roll_out
-from coe.utils.capabilities import uses_private_apis, warn_of_public_apis
-from coe.utils.private_api import BuiltApplication
+from coe.serving.cluster import applications, service
+from coe.serving.cluster.applications import Served
+from coe.serving.cluster.capabilities import uses_private_apis, warn_of_public_apis
+from coe.serving.cluster.private_api import BuiltApplication
 
 Log = Callable[[str], None]
 

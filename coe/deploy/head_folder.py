@@ -11,7 +11,7 @@ from typing import IO, Any
 import ray
 from ray.exceptions import RayError, RayTaskError
 
-from coe.deploy.service import ON_HEAD
+from coe.serving.cluster.service import ON_HEAD
 
 PART_BYTES = 32 * 2**20
 CALL_TIMEOUT_S = 120.0

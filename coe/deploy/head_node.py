@@ -11,9 +11,9 @@ from typing import TypeVar
 import ray
 from ray.exceptions import RayError, RayTaskError
 
-from coe.cluster.nodes import living
 from coe.deploy.head_folder import CALL_TIMEOUT_S
-from coe.deploy.service import ON_HEAD
+from coe.serving.cluster.nodes import living
+from coe.serving.cluster.service import ON_HEAD
 
 T = TypeVar("T")
 

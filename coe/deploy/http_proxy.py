@@ -8,9 +8,9 @@ from typing import Any
 
 from ray.serve.config import gRPCOptions
 
-from coe.deploy import applications, service
-from coe.deploy.node_groups import ALL_ADDRESSES, LOOPBACK, LOOPBACKS
 from coe.errors import InvalidInput, Problem
+from coe.serving.cluster import applications, service
+from coe.serving.cluster.node_groups import ALL_ADDRESSES, LOOPBACK, LOOPBACKS
 from coe.serving.http.v2.messages import SERVICER
 from coe.types import Access
 from coe.types.access import address

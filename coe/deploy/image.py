@@ -19,15 +19,15 @@ from packaging.utils import canonicalize_name
 
 from coe.cost.gpu_builds import choose_build, common_build
 from coe.cost.gpu_table import Accelerator
-from coe.deploy.contents import LOCK, REQUIREMENTS
 from coe.deploy.hub_weights import HUB_MODELS, REQUIRE_ENV
-from coe.deploy.node_groups import FOLDER, ClusterSetup, cluster_name
-from coe.deploy.package import IN_IMAGE, NOT_CONTENT
 from coe.deploy.wheel import WHEEL
 from coe.errors import InvalidInput, Problem
-from coe.servers.command import SERVERS_FOLDER
+from coe.members.servers.command import SERVERS_FOLDER
+from coe.serving.cluster import capabilities
+from coe.serving.cluster.contents import LOCK, REQUIREMENTS
+from coe.serving.cluster.node_groups import FOLDER, ClusterSetup, cluster_name
+from coe.serving.cluster.package import IN_IMAGE, NOT_CONTENT
 from coe.types.servers import AnyPlan
-from coe.utils import capabilities
 from coe.utils.release import installed_version
 
 PROGRAM = "coe"

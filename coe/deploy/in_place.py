@@ -2,13 +2,13 @@
 
 from __future__ import annotations
 
-from coe.cluster.deployment_names import prefix_of
-from coe.deploy import applications
 from coe.deploy.blueprint import Blueprint
 from coe.deploy.bound_updates import replace_cascade
 from coe.deploy.flow import Log, deploy_and_wait
 from coe.deploy.http_proxy import proxy_of
-from coe.deploy.served_plans import plan_of, routers_of
+from coe.serving.cluster import applications
+from coe.serving.cluster.deployment_names import prefix_of
+from coe.serving.cluster.served_plans import plan_of, routers_of
 
 
 def update_in_place(blueprint: Blueprint, name: str, command: str, log: Log) -> str:

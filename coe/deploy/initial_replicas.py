@@ -12,11 +12,11 @@ from collections.abc import Mapping, Sequence
 
 from ray.serve import Deployment
 
-from coe.cluster.deployment_names import planned_name, prefix_of, with_prefix
 from coe.router.balancing import ROUTER
 from coe.router.scaling import Bounds
+from coe.serving.cluster.deployment_names import planned_name, prefix_of, with_prefix
+from coe.serving.cluster.private_api import autoscaling_config
 from coe.types import Plan
-from coe.utils.private_api import autoscaling_config
 
 
 def sized_for_current_load(

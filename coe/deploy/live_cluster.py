@@ -14,14 +14,14 @@ from typing import Any
 import ray
 from ray.exceptions import GetTimeoutError
 
-from coe.cluster.autoscaler import AutoscalerState, read_autoscaler
-from coe.cluster.nodes import Node, living
-from coe.deploy.cancellation import raise_if_cancelled
-from coe.deploy.pending_replicas import PendingReplicas
 from coe.deploy.room import Demand, ReplicaClaim, Resources, Room
+from coe.serving.cluster import private_api, private_controller
+from coe.serving.cluster.autoscaler import AutoscalerState, read_autoscaler
+from coe.serving.cluster.cancellation import raise_if_cancelled
+from coe.serving.cluster.nodes import Node, living
+from coe.serving.cluster.pending_replicas import PendingReplicas
 from coe.serving.gpu_layout import read_reservations
 from coe.serving.replica_discovery import Replicas
-from coe.utils import private_api, private_controller
 
 
 @dataclass(frozen=True)

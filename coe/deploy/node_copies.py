@@ -10,8 +10,8 @@ from pathlib import Path
 import ray
 from ray.util.scheduling_strategies import NodeAffinitySchedulingStrategy
 
-from coe.cluster.nodes import living
 from coe.deploy.image import content_tag
+from coe.serving.cluster.nodes import living
 
 TIMEOUT_S = 300.0
 

@@ -21,18 +21,18 @@ from typing import Any
 
 import ray
 
-from coe.cluster.versions import RELEASE_ENV
-from coe.deploy import applications
-from coe.deploy.contents import Contents, files_below
-from coe.deploy.deployment_packages import file_references, shares
 from coe.deploy.image import PROJECT_URI
-from coe.deploy.package import IN_IMAGE
 from coe.members.checks import self_check
 from coe.router.balancing import ROUTER
+from coe.serving.cluster import applications
+from coe.serving.cluster.capabilities import uses_private_apis
+from coe.serving.cluster.contents import Contents, files_below
+from coe.serving.cluster.deployment_packages import file_references, shares
+from coe.serving.cluster.package import IN_IMAGE
+from coe.serving.cluster.private_api import replica_counts
+from coe.serving.cluster.versions import RELEASE_ENV
 from coe.serving.router_config import item_format
 from coe.types import Plan
-from coe.utils.capabilities import uses_private_apis
-from coe.utils.private_api import replica_counts
 from coe.utils.release import release_id
 
 DIGEST_ENV = "COE_CONTENT"

@@ -9,10 +9,10 @@ from typing import Any
 from pydantic import ValidationError
 
 from coe.cost import accelerators
-from coe.deploy.applications import COMPANION, applications, companions, end, send_file
-from coe.deploy.cancellation import raise_if_cancelled
-from coe.deploy.service import POLL_S, rollout
 from coe.errors import InvalidInput, Problem, Unavailable
+from coe.serving.cluster.applications import COMPANION, applications, companions, end, send_file
+from coe.serving.cluster.cancellation import raise_if_cancelled
+from coe.serving.cluster.service import POLL_S, rollout
 from coe.types import Offer
 from coe.types.servers import ServedModel, ServerPlacement
 

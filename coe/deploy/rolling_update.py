@@ -19,13 +19,6 @@ from types import MappingProxyType
 
 from ray.serve import Deployment
 
-from coe.cluster.deployment_names import planned_name
-from coe.cluster.keeper import BESIDE, KEEPER
-from coe.cluster.labels import NODE_TYPE_LABEL
-from coe.cluster.node_notes import ENLARGE_NODES
-from coe.cluster.nodes import Node
-from coe.cluster.serve_options import with_surge
-from coe.deploy.applications import GATEWAY, applications, deployed, send, submitted_deployments
 from coe.deploy.initial_replicas import sized_for_current_load, starting_at
 from coe.deploy.live_cluster import LiveCluster
 from coe.deploy.room import Demand, ReplicaClaim, Room
@@ -34,8 +27,14 @@ from coe.deploy.update_steps import Disruption, Goal, StepPlanner
 from coe.errors import Unavailable
 from coe.router.balancing import ROUTER
 from coe.router.scaling import Bounds
-from coe.utils import capabilities
-from coe.utils.private_api import (
+from coe.serving.cluster import capabilities
+from coe.serving.cluster.applications import GATEWAY, applications, deployed, send, submitted_deployments
+from coe.serving.cluster.deployment_names import planned_name
+from coe.serving.cluster.keeper import BESIDE, KEEPER
+from coe.serving.cluster.labels import NODE_TYPE_LABEL
+from coe.serving.cluster.node_notes import ENLARGE_NODES
+from coe.serving.cluster.nodes import Node
+from coe.serving.cluster.private_api import (
     BuiltApplication,
     autoscaling_config,
     deployment_version,
@@ -43,6 +42,7 @@ from coe.utils.private_api import (
     replica_counts,
     with_fixed_replicas,
 )
+from coe.serving.cluster.serve_options import with_surge
 
 NODE_SURGE_PERCENT = 20
 """The share of a deployment's replicas, rounded up, for which an update rents additional nodes."""

@@ -9,8 +9,8 @@ from dataclasses import dataclass, replace
 from functools import cached_property
 from typing import Any
 
-from coe.cluster.nodes import Node, is_selected
 from coe.cost.gpu_count import ray_share
+from coe.serving.cluster.nodes import Node, is_selected
 
 _ROUNDING = 1e-6
 _SLOTS = "slots of "

@@ -16,12 +16,12 @@ from typing import Any
 import click
 from click.core import ParameterSource
 
-from coe.deploy import applications
-from coe.deploy.applications import Served
 from coe.deploy.blueprint import Blueprint
 from coe.deploy.flow import Log, Mount, choose_mount, deploy_and_wait, stop_conflicts
 from coe.deploy.http_proxy import proxy_of, running_proxy
 from coe.errors import InvalidInput, Problem, Unavailable
+from coe.serving.cluster import applications
+from coe.serving.cluster.applications import Served
 
 WATCH_TIMEOUT_MS = 200
 

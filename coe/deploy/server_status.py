@@ -5,10 +5,10 @@ from __future__ import annotations
 import time
 from collections.abc import Callable
 
-from coe.deploy.connection import connected
-from coe.servers.heartbeats import EVERY_S, Heartbeats
-from coe.servers.status import ServerStatus
-from coe.servers.supervisor import TELL_S
+from coe.members.servers.status import ServerStatus
+from coe.members.servers.supervisor import TELL_S
+from coe.serving.cluster.connection import connected
+from coe.serving.llm_servers.heartbeats import EVERY_S, Heartbeats
 
 
 def servers_in_words(address: str, application: str) -> str:

@@ -12,10 +12,10 @@ from __future__ import annotations
 
 from collections.abc import Callable, Collection, Iterable, Iterator, Mapping
 
-from coe.cluster.nodes import HEAD
 from coe.deploy.live_cluster import ClusterReading, LiveCluster
 from coe.deploy.room import Demand, ReplicaClaim, Room
-from coe.deploy.service import LOADING_S
+from coe.serving.cluster.nodes import HEAD
+from coe.serving.cluster.service import LOADING_S
 
 POLL_S = 0.25
 """The pause after a change, which covers a round of Ray Serve's control loop. It grows while nothing changes."""

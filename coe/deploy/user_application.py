@@ -8,11 +8,11 @@ from ray import serve
 from ray.serve import Application as Application
 from ray.serve.exceptions import RayServeException
 
-from coe.cluster.nodes import living
-from coe.deploy.local_cluster import default_address
 from coe.router.balancing import ROUTER
+from coe.serving.cluster.local_cluster import default_address
+from coe.serving.cluster.nodes import living
+from coe.serving.cluster.private_api import application_being_built
 from coe.serving.router import BoundRouter
-from coe.utils.private_api import application_being_built
 
 
 def config_placeholder(prefix: str) -> Application | None:

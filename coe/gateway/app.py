@@ -14,17 +14,17 @@ from typing import Any
 from ray import serve
 from ray.serve import Application
 
-from coe.cluster.serve_options import ingress
-from coe.cluster.versions import versioned
 from coe.errors import InvalidInput, Problem
 from coe.gateway.capacity import MAX_REQUESTS
 from coe.gateway.config import LIVE, GatewayConfig, read_config
 from coe.gateway.gateway import Gateway
 from coe.gateway.replica_discovery import Following
-from coe.servers.replica import ServerDeployment, bound, keeper
-from coe.web.open_files import proxy_connections
-from coe.web.protocol_probe import tune_web_server
-from coe.web.serve_bypass import ServeBypass, ServeProtocol
+from coe.io.web.open_files import proxy_connections
+from coe.serving.cluster.serve_options import ingress
+from coe.serving.cluster.versions import versioned
+from coe.serving.http.protocol_probe import tune_web_server
+from coe.serving.http.serve_bypass import ServeBypass, ServeProtocol
+from coe.serving.llm_servers.replica import ServerDeployment, bound, keeper
 
 log = logging.getLogger("coe.gateway")
 

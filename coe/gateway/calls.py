@@ -11,8 +11,8 @@ from coe.cost.tokens import TokenUsage, has_list_price, service_tier
 from coe.errors import CoeError
 from coe.gateway.replicas import Replica
 from coe.gateway.routes.rent import OPERATOR, Payer
-from coe.llm.streams import billed_in
-from coe.web.http_client import Header, Response
+from coe.io.llm.streams import billed_in
+from coe.io.web.http_client import Header, Response
 
 CHEAP, EXPENSIVE = 0, 1
 """Tiers of a route in its ledger."""

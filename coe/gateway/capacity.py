@@ -10,8 +10,8 @@ import math
 
 from coe.gateway.access.clients import Refused
 from coe.gateway.config import GatewayConfig
-from coe.web.clock import now_s
-from coe.web.open_files import PROXY_ENV, allow_open_files
+from coe.io.web.clock import now_s
+from coe.io.web.open_files import PROXY_ENV, allow_open_files
 
 log = logging.getLogger("coe.gateway")
 

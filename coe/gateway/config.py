@@ -24,9 +24,9 @@ from pydantic import AfterValidator, BeforeValidator, Field, model_validator
 
 from coe.errors import InvalidInput, Problem
 from coe.gateway.routes.config import Route, route_from
-from coe.servers.status import ServerStatus
-from coe.storage import files
-from coe.storage.migrations.project_file import migrate_route
+from coe.io.storage import files
+from coe.io.storage.migrations.project_file import migrate_route
+from coe.members.servers.status import ServerStatus
 from coe.types import Access, FrozenModel, LedgerLimits, Name, NotNegative, Positive, TokenPrice
 from coe.types.base import ExtendedModel
 from coe.types.redis_address import RedisAddress

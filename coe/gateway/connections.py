@@ -15,8 +15,8 @@ import uvicorn
 from starlette.types import ASGIApp, Receive, Scope, Send
 
 from coe.gateway.capacity import CODE, FULL
-from coe.web.error_responses import openai_error
-from coe.web.web_server import BufferedTransport
+from coe.io.web.error_responses import openai_error
+from coe.io.web.web_server import BufferedTransport
 
 KEEP_ALIVE_S = 90
 """The time for which an idle connection stays open. A load balancer, such as AWS's with 60 s, must close it first."""

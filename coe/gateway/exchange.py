@@ -11,10 +11,10 @@ from urllib.parse import quote
 from coe.gateway.access.clients import ACCOUNT, Refused
 from coe.gateway.access.headers import ID, headers_for_provider
 from coe.gateway.calls import JSON, Call
-from coe.llm.bodies import Unreadable, dumps, for_model, object_in
-from coe.web.http_client import Header
-from coe.web.request_context import first_headers
-from coe.web.web_server import BODY_IS_WHOLE, BODY_S
+from coe.io.llm.bodies import Unreadable, dumps, for_model, object_in
+from coe.io.web.http_client import Header
+from coe.io.web.request_context import first_headers
+from coe.io.web.web_server import BODY_IS_WHOLE, BODY_S
 
 Scope = MutableMapping[str, Any]
 Receive = Callable[[], Awaitable[MutableMapping[str, Any]]]

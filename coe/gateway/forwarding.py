@@ -17,11 +17,11 @@ from coe.gateway.protocols.base import CHAT_COMPLETIONS, Protocol
 from coe.gateway.protocols.replies import read_stream, read_whole
 from coe.gateway.providers import Provider
 from coe.gateway.routes.rent import Payer
-from coe.llm.base_url import OpenAIAddress
-from coe.llm.bodies import Unreadable, dumps, object_in
-from coe.llm.rejections import REJECTION_STATUSES
-from coe.llm.streams import ForwardedStream, is_object, messages_in
-from coe.web.http_client import ConnectionLost, Header
+from coe.io.llm.base_url import OpenAIAddress
+from coe.io.llm.bodies import Unreadable, dumps, object_in
+from coe.io.llm.rejections import REJECTION_STATUSES
+from coe.io.llm.streams import ForwardedStream, is_object, messages_in
+from coe.io.web.http_client import ConnectionLost, Header
 
 Json = dict[str, Any]
 

@@ -38,12 +38,12 @@ from coe.gateway.protocols.base import CHAT_COMPLETIONS, Protocol
 from coe.gateway.protocols.responses import RESPONSES
 from coe.gateway.routes.money import PART
 from coe.gateway.service import GatewayService
-from coe.llm.bodies import object_in
-from coe.web.access_log import access_logger, log_line
-from coe.web.clock import now_s
-from coe.web.error_responses import openai_error
-from coe.web.http_client import NO_FILE, NO_PORT
-from coe.web.request_context import SERVE_SENDS_ID, RequestContext, UniqueIds, choose_request_id
+from coe.io.llm.bodies import object_in
+from coe.io.web.access_log import access_logger, log_line
+from coe.io.web.clock import now_s
+from coe.io.web.error_responses import openai_error
+from coe.io.web.http_client import NO_FILE, NO_PORT
+from coe.io.web.request_context import SERVE_SENDS_ID, RequestContext, UniqueIds, choose_request_id
 
 MAX_TEAM_NAME_LENGTH = 60
 BROWSER_PATHS = frozenset({"/favicon.ico", "/robots.txt"})

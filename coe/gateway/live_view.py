@@ -23,7 +23,7 @@ from coe.gateway.routes.savings import Cost, added_up, cost_of, headline, month_
 from coe.gateway.routes.state import RouteState
 from coe.gateway.routes.task_names import TaskName, task_names, task_title
 from coe.gateway.service import GatewayService
-from coe.web.clock import now_s
+from coe.io.web.clock import now_s
 
 SECONDS_PER_MONTH = 365.25 * 86_400 / 12
 CLIENTS_SHOWN = PAIRS_SHOWN = 20

@@ -11,7 +11,7 @@ from collections.abc import Mapping
 from typing import TYPE_CHECKING
 
 from coe.gateway.routes.money import NOBODY, PART, Bill, Month, team_of
-from coe.web.prometheus import Readings, as_text, counter, families, gauge
+from coe.io.web.prometheus import Readings, as_text, counter, families, gauge
 
 if TYPE_CHECKING:
     from coe.gateway.service import GatewayService

@@ -30,9 +30,9 @@ from coe.gateway.route_handler import RouteHandler
 from coe.gateway.routes.money import team_of
 from coe.gateway.routes.transitions import Change
 from coe.gateway.service import GatewayService
-from coe.web.error_responses import openai_error
-from coe.web.prometheus import CONTENT_TYPE
-from coe.web.static_page import page
+from coe.io.web.error_responses import openai_error
+from coe.io.web.prometheus import CONTENT_TYPE
+from coe.io.web.static_page import page
 
 MAX_BYTES = 10_000
 NOT_WITH_A_KEY = "This endpoint requires a gateway token (create one with: coe token new)."

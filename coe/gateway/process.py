@@ -20,8 +20,8 @@ from coe.errors import InvalidInput, Problem, Unavailable
 from coe.gateway.config import GatewayConfig
 from coe.gateway.connections import server_config
 from coe.gateway.gateway import Gateway
+from coe.io.web.web_server import tune_process
 from coe.types.access import address
-from coe.web.web_server import tune_process
 
 log = logging.getLogger("coe.gateway")
 

@@ -30,15 +30,15 @@ from coe.gateway.protocols.replies import read_stream, read_whole
 from coe.gateway.replicas import OwnServers, Replica, next_of
 from coe.gateway.retries import CLIENT_ATTEMPTS, RetryBudget
 from coe.gateway.routes.outages import Failure
-from coe.llm.base_url import OpenAIAddress
-from coe.llm.bodies import Unreadable, for_model
-from coe.llm.dialect import Dialect
-from coe.llm.rejections import REJECTION_STATUSES, rejected_essential_field
-from coe.llm.retry_after import retry_after_s
-from coe.llm.streams import is_object, messages_in, objects_in
+from coe.io.llm.base_url import OpenAIAddress
+from coe.io.llm.bodies import Unreadable, for_model
+from coe.io.llm.dialect import Dialect
+from coe.io.llm.rejections import REJECTION_STATUSES, rejected_essential_field
+from coe.io.llm.retry_after import retry_after_s
+from coe.io.llm.streams import is_object, messages_in, objects_in
+from coe.io.web.clock import now_s
+from coe.io.web.http_client import ConnectionLost, Header, HttpConnectionPool, Response, TimedOut
 from coe.utils.backoff import Backoff
-from coe.web.clock import now_s
-from coe.web.http_client import ConnectionLost, Header, HttpConnectionPool, Response, TimedOut
 
 MAX_CONSECUTIVE_LATE = 3
 """The number of consecutive late replies after which a cheap model is not called for a while."""

@@ -12,9 +12,9 @@ from coe.gateway.accounting.billing import RENT_SPAN_S
 from coe.gateway.accounting.rent_meter import RentMeter
 from coe.gateway.config import Rental
 from coe.gateway.service import GatewayService
-from coe.servers.heartbeats import EVERY_S, Heartbeats, node_types
-from coe.servers.status import ServerStatus
-from coe.web.clock import now_s
+from coe.io.web.clock import now_s
+from coe.members.servers.status import ServerStatus
+from coe.serving.llm_servers.heartbeats import EVERY_S, Heartbeats, node_types
 
 log = logging.getLogger("coe.gateway")
 

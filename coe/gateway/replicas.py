@@ -8,10 +8,10 @@ from dataclasses import dataclass
 
 from coe.cost.tokens import TokenUsage
 from coe.gateway.routes.rent import RentShares
-from coe.llm.base_url import OpenAIAddress
-from coe.servers.status import Endpoint, ServerStatus
+from coe.io.llm.base_url import OpenAIAddress
+from coe.io.web.http_client import HttpConnectionPool
+from coe.members.servers.status import Endpoint, ServerStatus
 from coe.types.servers import ServerPlacement, ServerPlan
-from coe.web.http_client import HttpConnectionPool
 
 IDLE_S = 3.0
 """Seconds for which a connection is used again; vLLM and llama.cpp close theirs after five."""

@@ -32,11 +32,11 @@ from coe.gateway.routes.state import RouteState, load_shared_state
 from coe.gateway.routes.validity import is_valid
 from coe.gateway.shadow import ShadowRunner
 from coe.gateway.voting import Replies, RouteModels, reply_id
-from coe.llm.bodies import dumps
-from coe.llm.streams import as_openai_writes, as_stream, new_id
+from coe.io.llm.bodies import dumps
+from coe.io.llm.streams import as_openai_writes, as_stream, new_id
+from coe.io.web.clock import now_s
 from coe.types import ABSTAINED, MISSING_VOTE
 from coe.types.records import Answer, Record
-from coe.web.clock import now_s
 
 log = logging.getLogger("coe.gateway")
 

@@ -33,7 +33,7 @@ from coe.gateway.routes.config import Route
 from coe.gateway.routes.events import Shared
 from coe.gateway.routes.outages import Failure, sentences
 from coe.gateway.routes.state import RouteState, load_configured_state
-from coe.web.clock import now_s
+from coe.io.web.clock import now_s
 
 EVERY_S = 0.2
 """Seconds between writes of the ledgers: the most that a killed gateway loses."""

@@ -24,8 +24,8 @@ from coe.gateway.routes.decision import Observation, Routing
 from coe.gateway.routes.money import NOBODY
 from coe.gateway.routes.proof import MIN_PATIENCE_S, PATIENCE
 from coe.gateway.routes.rent import Payer
-from coe.llm.rewrites import OMIT_FIELD
-from coe.llm.streams import messages_in
+from coe.io.llm.rewrites import OMIT_FIELD
+from coe.io.llm.streams import messages_in
 from coe.types import MISSING_VOTE, IntArray
 
 INITIAL_LATENCY_S = 5.0

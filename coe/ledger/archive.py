@@ -23,13 +23,13 @@ from pathlib import Path
 from typing import Any, get_type_hints
 
 from coe.errors import CoeError, Unavailable
+from coe.io.storage.permissions import private_folder
 from coe.ledger.archiving import Progress
 from coe.ledger.lines import INSTANTS, SAMPLED
 from coe.ledger.part import PLAN, SUMS
 from coe.ledger.stored import StoredLedger, files_in, ledgers_of
 from coe.ledger.sums_file import replace_file
 from coe.ledger.unwritten import UNWRITTEN
-from coe.storage.permissions import private_folder
 from coe.types.billing import DAY_S
 from coe.types.records import Answer, Audit, Auditing, BatchRun, NodeSpan, Record
 

@@ -12,8 +12,8 @@ import threading
 import time
 from pathlib import Path
 
+from coe.io.storage.versioned import VERSION, read_fields
 from coe.ledger.sums_file import replace_file
-from coe.storage.versioned import VERSION, read_fields
 
 EVERY_S = 300.0
 """Seconds between copies: the most that a store lacks of a machine that is lost with its disk."""

@@ -31,8 +31,8 @@ import numpy as np
 import orjson
 
 from coe.errors import InvalidInput, Problem, check_version
+from coe.io.storage.permissions import private_folder
 from coe.ledger.sums_file import replace_file
-from coe.storage.permissions import private_folder
 from coe.types import LedgerLimits, Pool
 from coe.types.pool import ArrayDtype
 from coe.types.sums import HOUR_S

@@ -8,7 +8,7 @@ import os
 import re
 from pathlib import Path
 
-from coe.storage.permissions import private_mode
+from coe.io.storage.permissions import private_mode
 
 LEVEL = 1
 """The level of gzip: three quarters of the best level's savings, at a tenth of its time."""

@@ -15,8 +15,8 @@ from typing import Any
 import orjson
 
 from coe.errors import InvalidInput, Problem, WrongKind
+from coe.io.storage.migrations.ledgers import migrate_record, plan_named_by
 from coe.ledger.lines import READABLE, Deleted, End, LostRecords, number_in, understood
-from coe.storage.migrations.ledgers import migrate_record, plan_named_by
 from coe.types.records import Record
 
 END = b'["E"'

@@ -19,10 +19,10 @@ from typing import NamedTuple
 import orjson
 from pydantic import TypeAdapter, ValidationError
 
+from coe.io.storage.permissions import private_mode
 from coe.ledger.lines import LostRecords
 from coe.ledger.part import sums_path
 from coe.ledger.summing import Tally
-from coe.storage.permissions import private_mode
 from coe.types.records import Auditing, NodeSpan
 from coe.types.sums import HourSums, RouterFacts, Work, add_counts, add_work, highest
 

@@ -18,7 +18,7 @@ import re
 from dataclasses import dataclass
 from pathlib import Path
 
-from coe.storage.permissions import private_mode
+from coe.io.storage.permissions import private_mode
 
 UNWRITTEN = ".unwritten"
 MIN_FREE_BYTES = 64 * 1024

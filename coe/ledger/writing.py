@@ -21,6 +21,7 @@ from pathlib import Path
 import numpy as np
 
 from coe.errors import InvalidInput, Problem
+from coe.io.storage.permissions import close_file, is_shared, private_folder
 from coe.ledger.archiving import shared_archiver
 from coe.ledger.lines import SAMPLED, Deleted, End, LostRecords, all_encoded, encoded, header_line, remark_line
 from coe.ledger.part import PATTERNS, PLAN, LedgerPart, is_ledger, ledger_of, part_path
@@ -28,7 +29,6 @@ from coe.ledger.retention import expired
 from coe.ledger.summing import Tally
 from coe.ledger.sums_file import Position, SumsWriter, replace_file
 from coe.ledger.unwritten import MarkerFile, Unwritten, plan_prefix
-from coe.storage.permissions import close_file, is_shared, private_folder
 from coe.types import LedgerLimits, Plan
 from coe.types.records import Answer, Record
 from coe.types.sums import HOUR_S, HourSums, RouterFacts, Work, add_counts, add_work, highest

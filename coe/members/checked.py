@@ -10,10 +10,10 @@ from typing import Any
 import numpy as np
 from numpy.typing import NDArray
 
-from coe.data.images import BadPicture, is_intact
-from coe.data.labels import MAX_SUM_ERROR, certain
-from coe.data.records import only_columns, texts_of
 from coe.errors import InvalidInput, Problem, model_location
+from coe.io.data.images import BadPicture, is_intact
+from coe.io.data.labels import MAX_SUM_ERROR, certain
+from coe.io.data.records import only_columns, texts_of
 from coe.members.inputs import as_inputs
 from coe.members.interface import Batch, BatchReply, Runner
 from coe.members.label_scores import SetCodec

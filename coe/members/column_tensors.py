@@ -6,8 +6,8 @@ import json
 from collections.abc import Mapping, Sequence
 from typing import Any
 
-from coe.data.tensor_bytes import DTYPES
 from coe.errors import InvalidInput, Problem
+from coe.io.data.tensor_bytes import DTYPES
 from coe.members.base import Batch
 from coe.members.features import Features
 from coe.types import Pool

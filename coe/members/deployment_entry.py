@@ -13,9 +13,9 @@ from typing import Any, Literal, Self
 
 from pydantic import Field, StrictBool, model_validator
 
-from coe.data.labels import folded
 from coe.errors import InvalidInput, Problem, did_you_mean
-from coe.storage import files
+from coe.io.data.labels import folded
+from coe.io.storage import files
 from coe.types import FrozenModel, Member, Plan, Pool
 from coe.types.hardware import ServerScaling
 

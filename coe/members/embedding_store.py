@@ -22,9 +22,9 @@ import numpy as np
 from numpy.typing import NDArray
 
 from coe.errors import CoeError
+from coe.io.storage import files
+from coe.io.storage.permissions import private_folder
 from coe.members.devices.local_hardware import cpu_name
-from coe.storage import files
-from coe.storage.permissions import private_folder
 
 VERSION = 1
 """The version of the files, and of the way in which encoders compute an embedding."""

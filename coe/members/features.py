@@ -13,9 +13,9 @@ from typing import Any
 import numpy as np
 from numpy.typing import NDArray
 
-from coe.data.labels import in_yaml, listed
-from coe.data.records import GAPS, as_dicts, columns_called
 from coe.errors import InvalidInput, Problem
+from coe.io.data.labels import in_yaml, listed
+from coe.io.data.records import GAPS, as_dicts, columns_called
 from coe.members.base import Batch
 from coe.types import Pool
 from coe.types.pool import Column

@@ -8,12 +8,12 @@ from typing import Any
 import numpy as np
 from numpy.typing import NDArray
 
-from coe.data.images import made_up
-from coe.data.records import are_records, as_numbers, blank_record, columns_called
-from coe.data.rounding import WHOLE_BELOW
 from coe.errors import InvalidInput, Problem, Remedy, model_location
+from coe.io.data.images import made_up
+from coe.io.data.records import are_records, as_numbers, blank_record, columns_called
+from coe.io.data.rounding import WHOLE_BELOW
+from coe.io.storage.proposed_keys import ModelKeys
 from coe.members.interface import Batch
-from coe.storage.proposed_keys import ModelKeys
 from coe.types import IntArray, Member, Pool
 from coe.types.pool import Column
 

@@ -12,7 +12,7 @@ import numpy as np
 from numpy.typing import NDArray
 
 from coe.errors import InvalidInput, Problem, Remedy, model_location
-from coe.storage.proposed_keys import ModelKeys
+from coe.io.storage.proposed_keys import ModelKeys
 from coe.types import BoolArray, FloatArray, IntArray, Member, Pool, Probabilities
 from coe.types.label_sets import label_margins, label_sets, max_set_size, set_name
 

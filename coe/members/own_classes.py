@@ -7,7 +7,7 @@ from pathlib import Path
 
 import numpy as np
 
-from coe.data.labels import spelled
+from coe.io.data.labels import spelled
 from coe.members.base import RUNNERS, Batch, Runner, make_runner
 from coe.members.hub.source import Source
 from coe.members.scores import UnexpectedScore

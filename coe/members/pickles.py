@@ -30,9 +30,9 @@ from types import ModuleType
 from typing import IO, Any
 
 from coe.errors import InvalidInput, Problem, model_location
+from coe.io.storage.compression import decompressed
 from coe.members.code import imported, imported_module, model_files
 from coe.members.remote import forget, is_uri, resolved
-from coe.storage.compression import decompressed
 from coe.types import Member
 
 OPTIONS = ("pickle", "sha256", "modules")

@@ -10,13 +10,13 @@ from typing import Any
 import numpy as np
 from numpy.typing import ArrayLike, NDArray
 
-from coe.data.dataset import DataSet, content_hashes, count_duplicates, drawn_splits
-from coe.data.groups import group_names
-from coe.data.integers import as_integers, integer_rule
-from coe.data.labels import certain, spelled
-from coe.data.records import as_frame, column_name
-from coe.data.rounding import refuse_joined
 from coe.errors import CoeError, InvalidInput, Problem, model_location
+from coe.io.data.dataset import DataSet, content_hashes, count_duplicates, drawn_splits
+from coe.io.data.groups import group_names
+from coe.io.data.integers import as_integers, integer_rule
+from coe.io.data.labels import certain, spelled
+from coe.io.data.records import as_frame, column_name
+from coe.io.data.rounding import refuse_joined
 from coe.members.base import BatchReply, Checked, make_runner
 from coe.members.checks.class_order import refuse_other_order
 from coe.members.checks.unusable_values import blaming_cells

@@ -21,7 +21,7 @@ from typing import IO, Any
 from urllib.parse import unquote, urlparse
 
 from coe.errors import InvalidInput, Problem, Unavailable
-from coe.storage.files import user_folder
+from coe.io.storage.files import user_folder
 
 SCHEMES = ("file", "http", "https", "s3", "gs", "hf")
 _URI = re.compile(r"([a-z][a-z0-9+.-]*)://", re.IGNORECASE)

@@ -18,10 +18,10 @@ from typing import Any
 import numpy as np
 from numpy.typing import NDArray
 
-from coe.data.labels import listed
 from coe.errors import InvalidInput, Problem, Remedy, model_location
+from coe.io.data.labels import listed
+from coe.io.storage.proposed_keys import ModelKeys
 from coe.members.threshold import class_and_threshold
-from coe.storage.proposed_keys import ModelKeys
 from coe.types import FloatArray, IntArray, Member, Pool, Probabilities
 
 MAX_LOG_ODDS = 80.0

@@ -12,8 +12,8 @@ from typing import Any
 
 from coe.cost.capacity import SHARES
 from coe.errors import InvalidInput, Problem
-from coe.servers.command import Command, command_problems, named_files
-from coe.storage import files
+from coe.io.storage import files
+from coe.members.servers.command import Command, command_problems, named_files
 from coe.types import Member
 from coe.types.servers import ServedModel
 

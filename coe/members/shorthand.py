@@ -35,8 +35,9 @@ from typing import Any
 from pydantic import Field, ValidationError, field_validator
 
 from coe.cost.hosted import ADDRESSES
-from coe.data.labels import in_yaml, spelled
 from coe.errors import InvalidInput, Problem, similar_names
+from coe.io.data.labels import in_yaml, spelled
+from coe.io.storage.parsing import flow_yaml
 from coe.members import pickles
 from coe.members.deployment_entry import deployment_options, is_deployment
 from coe.members.discovery import is_whole_module, kind_of_file
@@ -46,7 +47,6 @@ from coe.members.packaged.forms import KINDS, inner_form, packaged_kind
 from coe.members.remote import check_scheme, is_uri
 from coe.members.server_entry import SERVER_KEYS, server_options
 from coe.members.threshold import read_threshold
-from coe.storage.parsing import flow_yaml
 from coe.types import Count, FrozenModel, Member, NotNegative, Positive, PositiveCount
 from coe.types.pool import runner_called
 from coe.types.servers import is_served

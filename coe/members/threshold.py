@@ -15,8 +15,8 @@ from dataclasses import dataclass
 
 import numpy as np
 
-from coe.data.labels import in_yaml, listed, spelled
 from coe.errors import InvalidInput, Problem, model_location
+from coe.io.data.labels import in_yaml, listed, spelled
 from coe.members.label_scores import ADD_MULTI_LABEL
 from coe.types import BoolArray, IntArray, Member, Pool, Probabilities
 

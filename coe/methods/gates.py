@@ -29,9 +29,9 @@ from pydantic import ValidationError
 
 from coe.cascade.rules import Rule, Scored, score, vote
 from coe.errors import InvalidInput, Problem, Stale, Unavailable
+from coe.io.storage.files import dotted, write_atomically
+from coe.io.storage.migrations import migrate
 from coe.methods.gate_features import matrix
-from coe.storage.files import dotted, write_atomically
-from coe.storage.migrations import migrate
 from coe.types import MISSING_VOTE, FloatArray, FrozenModel
 from coe.types.tables import Outputs
 

@@ -1,1 +1,1 @@
-"""A project, which is a folder with a `coe.yaml`: read it, bring its results up to date, deploy it."""
+"""A project, which is a folder with a `coe.yaml`: from that file to a checked plan."""

@@ -17,13 +17,13 @@ from typing import Any, TypeVar, cast
 from pydantic import ValidationError
 
 from coe.errors import CoeError, InvalidInput, Problem, check_version
+from coe.io.storage import files
+from coe.io.storage.permissions import PRIVATE, private_folder
+from coe.io.storage.versioned import VERSION
 from coe.project.layout import ENTRIES, MANIFEST, entry_of, is_per_service
 from coe.project.lock import LockState, hold_lock, try_lock
 from coe.project.reading import lock_reader
 from coe.project.services import Service, read_index
-from coe.storage import files
-from coe.storage.permissions import PRIVATE, private_folder
-from coe.storage.versioned import VERSION
 from coe.utils.release import release_id
 
 FOLDER = PRIVATE

@@ -6,13 +6,13 @@ import warnings
 from collections.abc import Iterable
 from pathlib import Path, PurePath
 
-from coe.deploy.ignore_file import IGNORE, IgnoreFile
 from coe.errors import InvalidInput, Problem
 from coe.members import pickles
 from coe.members.captures import Capture
 from coe.members.code_pickles import stored_captures
 from coe.project.folder import Notify
 from coe.project.model_files import ModelFiles
+from coe.serving.cluster.ignore_file import IGNORE, IgnoreFile
 
 MAX_SHOWN = 5
 REMEDY = "compute what the code needs beforehand, such as a mean, read secrets when it runs, and save the project again"

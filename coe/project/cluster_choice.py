@@ -1,7 +1,7 @@
 """The cluster that a command without `--address` means, in a folder that has deployed to several.
 
 `RAY_ADDRESS` decides. Without it, a command means the latest deployment, and an unclear change is refused.
-On that cluster, `coe.project.identity` then finds the service.
+On that cluster, `coe.deploy.services.identity` then finds the service.
 """
 
 from __future__ import annotations
@@ -10,12 +10,12 @@ import logging
 import os
 from typing import Protocol
 
-from coe.deploy import local_cluster
-from coe.deploy.reachability import is_reachable
 from coe.errors import Command, InvalidInput, Problem, command_application
 from coe.project.cache import ProjectCache
 from coe.project.layout import STATE
 from coe.project.services import Service, read_index
+from coe.serving.cluster import local_cluster
+from coe.serving.cluster.reachability import is_reachable
 
 log = logging.getLogger("coe")
 

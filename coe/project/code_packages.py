@@ -8,18 +8,18 @@ from dataclasses import replace
 from pathlib import Path
 from typing import Any
 
-from coe.deploy.contents import Contents, contents
-from coe.deploy.deployment_packages import shares
-from coe.deploy.package import IN_IMAGE, add_files, check_place, publish, stage, upload
 from coe.members.checks.self_check import NO_SAMPLES, Samples
 from coe.project.captured_data import check_captures
 from coe.project.file import FILE
 from coe.project.folder import Notify, ProjectFolder
 from coe.project.load.settings import LEDGER
 from coe.project.model_files import ModelFiles
+from coe.project.progress import Announcement
 from coe.project.running import Where
+from coe.serving.cluster.contents import Contents, contents
+from coe.serving.cluster.deployment_packages import shares
+from coe.serving.cluster.package import IN_IMAGE, add_files, check_place, publish, stage, upload
 from coe.types.pool import STUDENTS
-from coe.utils.progress import Announcement
 
 CODE = "code"
 STAGED = "package"

@@ -21,13 +21,13 @@ from urllib.parse import urlsplit
 
 from coe.cost.hosted import ADDRESSES
 from coe.errors import InvalidInput
+from coe.io.storage import files
 from coe.members.pickles import pickled_files
 from coe.members.remote import is_uri, resolved
+from coe.members.servers.command import files_fingerprint
 from coe.members.shorthand import member_from
 from coe.project.cache import digest, file_digest
 from coe.project.file import ProjectFile
-from coe.servers.command import files_fingerprint
-from coe.storage import files
 from coe.types import Member
 from coe.types.servers import is_served
 

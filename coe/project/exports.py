@@ -13,11 +13,11 @@ from pathlib import Path
 import numpy as np
 
 from coe.errors import CoeError
+from coe.io.storage.permissions import private_folder
+from coe.io.storage.versioned import read_fields, write_fields
 from coe.project.cache import ProjectCache
 from coe.project.layout import EXPORTS, HELD_OUT_FILE, SETTINGS_FILE, TRAINING_FILE
 from coe.project.rounds import read_rounds
-from coe.storage.permissions import private_folder
-from coe.storage.versioned import read_fields, write_fields
 from coe.types import FloatArray
 
 _AGE_FILE = ".export.json"
@@ -80,7 +80,7 @@ class Export:
 
     def delete(self, project: Path, data_files: Iterable[Path]) -> None:
         """Delete what `coe` wrote, except for images that the data names, and the folder if that empties it."""
-        from coe.data.named_images import named_images  # imports the table readers, which a gateway lacks
+        from coe.io.data.named_images import named_images  # imports the table readers, which a gateway lacks
 
         images = _files_like(_IMAGE_FILE, self.folder)
         spared: set[Path] = set()

@@ -28,8 +28,16 @@ from pydantic import (
     model_validator,
 )
 
-from coe.data.labels import spelled
 from coe.errors import InvalidInput, Problem, did_you_mean
+from coe.io.data.labels import spelled
+from coe.io.storage import files
+from coe.io.storage.migrations.project_file import (
+    FILE_VERSION,
+    migrate_kept_file,
+    migrate_users_file,
+)
+from coe.io.storage.parsing import LineNumbers
+from coe.io.storage.validation import validate
 from coe.project.by_class import MistakePrices, Prevalence
 from coe.project.entries import Places, TierEntry, as_tuple
 from coe.project.price_settings import PriceSettings
@@ -38,14 +46,6 @@ from coe.project.quantities import share
 from coe.project.sites import SiteSettings
 from coe.project.traffic import Traffic
 from coe.project.written_keys import without_repeated_defaults
-from coe.storage import files
-from coe.storage.migrations.project_file import (
-    FILE_VERSION,
-    migrate_kept_file,
-    migrate_users_file,
-)
-from coe.storage.parsing import LineNumbers
-from coe.storage.validation import validate
 from coe.types import BEST, Access, Audits, FrozenModel, LedgerLimits, Name, PositiveCount, Tracing
 from coe.types.answer_cache import AnswerCacheLimits
 from coe.types.base import ExtendedModel

@@ -15,11 +15,11 @@ from coe.project.cache import ProjectCache, digest
 from coe.project.cluster_choice import recall_service
 from coe.project.file import FILE, ProjectFile, read_project
 from coe.project.lock import LockState, hold_lock
+from coe.project.progress import Activity, Announcement
 from coe.project.reading import Reader
 from coe.project.upkeep import tidy, tidy_unless_busy
 from coe.types.base import NAME
 from coe.types.pool import STUDENTS
-from coe.utils.progress import Activity, Announcement
 
 if TYPE_CHECKING:
     from coe.project.project_data import ProjectData

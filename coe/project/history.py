@@ -2,7 +2,7 @@
 
 A *release* is a set of models with its certified cascade and its placement. Each service has one history for
 this machine and one for its cluster, so that a cluster never rolls back to a local trial. The second one is a part of
-the service's record (`coe.project.classifiers.service_record`).
+the service's record (`coe.deploy.services.service_record`).
 """
 
 from __future__ import annotations
@@ -15,11 +15,11 @@ from typing import Annotated
 
 from pydantic import AfterValidator, Field
 
+from coe.cost import formatting
 from coe.errors import Command, InvalidInput, Problem
+from coe.io.storage.permissions import private_folder
+from coe.io.storage.versioned import read_fields, write_fields
 from coe.project.cache import ProjectCache
-from coe.report import formatting
-from coe.storage.permissions import private_folder
-from coe.storage.versioned import read_fields, write_fields
 from coe.types import FrozenModel
 
 RELEASES = "releases"

@@ -21,8 +21,8 @@ from pathlib import Path
 from filelock import BaseFileLock, FileLock, Timeout
 
 from coe.errors import CoeError
+from coe.io.storage.versioned import read_fields, write_fields
 from coe.project.layout import LOCK, LOCK_HOLDER
-from coe.storage.versioned import read_fields, write_fields
 
 log = logging.getLogger("coe")
 

@@ -4,7 +4,7 @@ from __future__ import annotations
 
 from collections.abc import Iterable
 
-from coe.data.label_column import words
+from coe.io.data.label_column import words
 from coe.types.clients import CATEGORIES, OTHER
 
 _NAMES = {

@@ -10,13 +10,13 @@ from coe.cost.account import Account, parse_quotas
 from coe.cost.catalog import Catalog, bundled_catalog
 from coe.cost.own_machines import GpuGroup
 from coe.cost.pods import pod_offer
-from coe.deploy.local_cluster import default_address
 from coe.errors import InvalidInput, Problem
 from coe.members.devices import local_hardware
 from coe.members.devices.occupancy import occupied_gpus
 from coe.project.file import ProjectFile
 from coe.project.price_notes import doubtful_price_notes, unused_key_warnings
 from coe.project.sites import unlinked_site_warnings
+from coe.serving.cluster.local_cluster import default_address
 from coe.types import Offer, Prices
 from coe.types.notes import Note, with_code
 
@@ -65,7 +65,7 @@ def _listed_offers(
     try:
         catalog = catalog_of(file)
         if (types := _cluster_types(file.machines)) is not None:
-            from coe.deploy.service import offers_of_cluster  # imports Ray
+            from coe.serving.cluster.service import offers_of_cluster  # imports Ray
 
             named = machines.offers(types, catalog=catalog).offers if types else ()
             named = tuple(offer for offer in named if not offer.for_routers)

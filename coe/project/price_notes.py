@@ -9,8 +9,8 @@ from coe.cost.instance_types import full_type
 from coe.cost.machine_entries import has_unsourced_price
 from coe.cost.model import HOURS_PER_MONTH
 from coe.cost.price_list import name_of
+from coe.io.storage.parsing import flow_yaml
 from coe.project.file import ProjectFile
-from coe.storage.parsing import flow_yaml
 from coe.types import Offer
 from coe.types.notes import Note
 

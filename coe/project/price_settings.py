@@ -9,8 +9,8 @@ from typing import TYPE_CHECKING, Annotated
 from pydantic import PlainValidator, PrivateAttr
 
 from coe.errors import InvalidInput, Problem, did_you_mean
+from coe.io.storage import files
 from coe.project.quantities import share
-from coe.storage import files
 from coe.types import FrozenModel, Offer, Prices
 
 if TYPE_CHECKING:

@@ -13,14 +13,14 @@ from dataclasses import dataclass
 from functools import cached_property
 from pathlib import Path, PurePath
 
-from coe.data.dataset import DataSet
-from coe.data.named_images import has_image_ending, named_images
-from coe.data.table_formats import FORMATS, ending_of
-from coe.deploy.contents import DataRule, files_below
-from coe.deploy.ignore_file import IGNORE, IgnoreFile
 from coe.errors import CoeError
+from coe.io.data.dataset import DataSet
+from coe.io.data.named_images import has_image_ending, named_images
+from coe.io.data.table_formats import FORMATS, ending_of
 from coe.project.cache import FOLDER
 from coe.project.layout import EXPORTS
+from coe.serving.cluster.contents import DataRule, files_below
+from coe.serving.cluster.ignore_file import IGNORE, IgnoreFile
 
 
 @dataclass(frozen=True)

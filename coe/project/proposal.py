@@ -10,13 +10,13 @@ from typing import Any
 
 import yaml
 
-from coe.data.formats import proposed_label
-from coe.data.image_folders import count_by_class, count_images
-from coe.data.label_column import words
-from coe.data.table_files import is_table, read_table
-from coe.data.table_formats import FORMATS, ending_of
-from coe.data.time_order import holds_dates, row_times, sorted_time_column, splits_by_time, time_blocks
 from coe.errors import CoeError
+from coe.io.data.formats import proposed_label
+from coe.io.data.image_folders import count_by_class, count_images
+from coe.io.data.label_column import words
+from coe.io.data.table_files import is_table, read_table
+from coe.io.data.table_formats import FORMATS, ending_of
+from coe.io.data.time_order import holds_dates, row_times, sorted_time_column, splits_by_time, time_blocks
 from coe.members.discovery import entries, models_in
 from coe.project.hub_proposal import propose_hub_model
 from coe.project.moderation_proposal import propose_moderation

@@ -9,10 +9,10 @@ from contextlib import suppress
 from pathlib import Path
 
 from coe.errors import InvalidInput
+from coe.io.storage import files
+from coe.io.storage.permissions import private_folder
 from coe.project.cache import ProjectCache, file_digest
 from coe.project.history import RELEASES, Release, read_history
-from coe.storage import files
-from coe.storage.permissions import private_folder
 
 STORE = f"{RELEASES}/files"
 

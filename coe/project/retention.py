@@ -18,6 +18,7 @@ from pathlib import Path
 import numpy as np
 
 from coe.errors import CoeError
+from coe.io.storage.versioned import read_fields
 from coe.ledger.input_sample import delete_expired, sampled_times_s
 from coe.project.cache import ProjectCache
 from coe.project.exports import Export, delete_age, list_exports, query_times_s, read_age, unfinished_files
@@ -31,7 +32,6 @@ from coe.project.retention_policy import (
     policy_of,
     policy_of_latest_round,
 )
-from coe.storage.versioned import read_fields
 from coe.types.billing import DAY_S
 
 log = logging.getLogger("coe")

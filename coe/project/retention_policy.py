@@ -16,11 +16,11 @@ from typing import Literal, NamedTuple
 from pydantic import ValidationError
 
 from coe.errors import CoeError
+from coe.io.storage import files
 from coe.project.cache import ProjectCache
 from coe.project.exports import exported_s, latest_adopted_round
 from coe.project.file import FILE, Data, read_kept_settings, read_project
 from coe.project.git_versions import read_versions
-from coe.storage import files
 from coe.types import LedgerLimits
 from coe.types.billing import DAY_S
 from coe.types.sums import HOUR_S

@@ -9,9 +9,9 @@ from collections.abc import Iterable
 from typing import Literal
 
 from coe.errors import InvalidInput, NewerVersion, Problem
+from coe.io.storage import files
 from coe.project.cache import ProjectCache
 from coe.project.layout import ROUNDS
-from coe.storage import files
 from coe.types import Count, FrozenModel
 
 

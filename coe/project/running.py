@@ -8,13 +8,13 @@ from urllib.parse import urlsplit
 
 from pydantic import Field
 
-from coe.deploy import local_cluster
 from coe.errors import Command, InvalidInput
+from coe.io.storage import files
+from coe.io.storage.migrations.services import FORMER_APPLICATION_NAME
 from coe.project.file import FILE
 from coe.project.folder import ProjectFolder
 from coe.project.layout import STATE
-from coe.storage import files
-from coe.storage.migrations.services import FORMER_APPLICATION_NAME
+from coe.serving.cluster import local_cluster
 from coe.types import FrozenModel
 
 Where = Literal["cluster", "local", "simulated", "gateway"]

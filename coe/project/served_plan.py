@@ -3,8 +3,8 @@
 from __future__ import annotations
 
 from coe.errors import InvalidInput
+from coe.io.storage import files
 from coe.project.cache import ProjectCache
-from coe.storage import files
 from coe.types import Plan
 
 SERVED = "served-plan.yaml"

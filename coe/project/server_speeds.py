@@ -6,15 +6,15 @@ import os
 from collections.abc import Callable, Iterator, Mapping
 from datetime import date
 
+from coe.cost.formatting import seconds
 from coe.errors import InvalidInput, Problem
+from coe.io.storage import files
+from coe.members.servers.command import Command
+from coe.placement.servers.engine_settings import ServerCommand, ray_llm_words, read_command
+from coe.placement.servers.options import ServerOption
 from coe.project.cache import digest
 from coe.project.file import FILE
 from coe.project.folder import ProjectFolder
-from coe.report.formatting import seconds
-from coe.servers.command import Command
-from coe.servers.planning.engine_settings import ServerCommand, ray_llm_words, read_command
-from coe.servers.planning.options import ServerOption
-from coe.storage import files
 from coe.types.servers import ServedModel, ServerPlacement, ServerSpeeds, SpeedRun, TimedServer
 
 MEASURED = "speeds.yaml"
@@ -78,8 +78,8 @@ def measure_server(
 def _timed(
     project: ProjectFolder, option: ServerOption, address: str | None, within_s: float, notify: Callable[[str], None]
 ) -> TimedServer:
-    from coe.deploy.one_server import one_server  # imports Ray
-    from coe.servers.planning.timing import ServerTimer  # imports httpx
+    from coe.placement.servers.timing import ServerTimer  # imports httpx
+    from coe.serving.cluster.one_server import one_server  # imports Ray
 
     (name, hardware, devices), entry, lengths = option.key, option.model.entry, option.model.lengths
     placement = ServerPlacement(

@@ -2,7 +2,7 @@
 
 A *service* is one Ray Serve application of a project, on one cluster. Its files are in up to three places: `.coe`, the
 head node, and the ledger's store. In each place, the first service has the paths of a project with a single service,
-and every other one has a subfolder. `coe.project.identity` decides which service a command means.
+and every other one has a subfolder. `coe.deploy.services.identity` decides which service a command means.
 """
 
 from __future__ import annotations
@@ -19,11 +19,11 @@ from typing import Annotated, TypeVar
 from pydantic import Field
 
 from coe.errors import InvalidInput, Problem, check_version, command_application
+from coe.io.storage.atomic import write_text
+from coe.io.storage.migrations import migrate
+from coe.io.storage.migrations.services import FORMER_APPLICATION_NAME
+from coe.io.storage.versioned import VERSION
 from coe.project.layout import SERVICE_INDEX, SERVICES
-from coe.storage.atomic import write_text
-from coe.storage.migrations import migrate
-from coe.storage.migrations.services import FORMER_APPLICATION_NAME
-from coe.storage.versioned import VERSION
 from coe.types import FrozenModel
 
 T = TypeVar("T")

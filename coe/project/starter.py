@@ -13,11 +13,11 @@ from pathlib import Path
 import numpy as np
 
 from coe.errors import InvalidInput, Problem
+from coe.io.storage import files
+from coe.io.storage.parsing import flow_yaml
 from coe.project.file import FILE
 from coe.project.folder import default_name
 from coe.project.proposal import hub_proposal, proposal
-from coe.storage import files
-from coe.storage.parsing import flow_yaml
 
 POINTS = 3000
 

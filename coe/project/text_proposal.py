@@ -9,13 +9,13 @@ from dataclasses import dataclass
 from pathlib import Path
 from typing import Any
 
-from coe.data.formats import ITEM_IDS, proposed_label, read_rows
-from coe.data.item_column import ModelInputs
-from coe.data.label_column import CERTAIN, LIKELY, MAX_CLASSES, TELLING, USUAL, words
-from coe.data.label_lists import LIST_COLUMNS, indicator_columns, labels_in
-from coe.data.table import Cells
-from coe.data.table_files import read_table
 from coe.errors import CoeError
+from coe.io.data.formats import ITEM_IDS, proposed_label, read_rows
+from coe.io.data.item_column import ModelInputs
+from coe.io.data.label_column import CERTAIN, LIKELY, MAX_CLASSES, TELLING, USUAL, words
+from coe.io.data.label_lists import LIST_COLUMNS, indicator_columns, labels_in
+from coe.io.data.table import Cells
+from coe.io.data.table_files import read_table
 from coe.members.hub.classes import config_labels
 
 MIN_ROWS = 20

@@ -8,12 +8,12 @@ from pathlib import Path
 import numpy as np
 
 from coe.cost.sources.table import rows
-from coe.data.label_column import words
-from coe.data.times import parse_timestamp
 from coe.errors import Command, InvalidInput, Problem
+from coe.io.data.label_column import words
+from coe.io.data.times import parse_timestamp
+from coe.io.storage.parsing import flow_yaml
 from coe.project.load.numbers import is_number
 from coe.project.load.units import unit_in_name
-from coe.storage.parsing import flow_yaml
 from coe.types import FloatArray
 
 MAX_PROBLEMS = 20

@@ -11,6 +11,8 @@ import time
 from pathlib import Path
 
 from coe.errors import CoeError
+from coe.io.storage.migrations.exports import RETENTION_KEYS, chooses_retention
+from coe.io.storage.migrations.rounds import rounds_in_history
 from coe.project.cache import FOLDER, ProjectCache
 from coe.project.exports import Export, ExportAge, list_exports, query_times_s, read_age, write_age
 from coe.project.file import FILE
@@ -18,8 +20,6 @@ from coe.project.git_versions import read_versions
 from coe.project.layout import DRAFT, EMBEDDINGS, EXPORTS, HISTORY_FILE, LAST_EXPORT, SERVICES, TRAINING_FILE
 from coe.project.lock import LockState, try_lock
 from coe.project.rounds import Rounds, merge_rounds
-from coe.storage.migrations.exports import RETENTION_KEYS, chooses_retention
-from coe.storage.migrations.rounds import rounds_in_history
 from coe.types.sums import HOUR_S
 
 log = logging.getLogger("coe")

@@ -1,4 +1,4 @@
-"""Counts the signals in the first tier's decisions, for the shift alert of `coe.report.sums.shift`."""
+"""Counts the signals in the first tier's decisions, for the shift alert of `coe.ledger.report.sums.shift`."""
 
 from __future__ import annotations
 

@@ -8,7 +8,7 @@ A request is *bulk* for a tier if it takes more than a quarter of the SLO or man
 2. Bulk requests share their turns by self-clocked fair queueing. Each is a *flow*, whose next query has a finish tag:
    the tag that was served last, plus the query's work. The lowest tag goes first.
 
-Single items of the planned sizes are thus served in order of arrival, as in `coe.simulator.compiled_engine`.
+Single items of the planned sizes are thus served in order of arrival, as in `coe.placement.simulator.compiled_engine`.
 
 This module is pure: the current time is an argument.
 """

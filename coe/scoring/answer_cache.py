@@ -18,7 +18,7 @@ from pathlib import Path
 from typing import NamedTuple
 
 from coe.errors import Unavailable, check_version
-from coe.storage.permissions import private_folder, private_mode
+from coe.io.storage.permissions import private_folder, private_mode
 from coe.types import ABSTAINED
 from coe.types.answer_cache import AnswerCacheLimits
 

@@ -5,8 +5,8 @@ from __future__ import annotations
 import math
 from dataclasses import dataclass
 
+from coe.cost.formatting import usd
 from coe.errors import GateExceeded
-from coe.report.formatting import usd
 
 _ROUNDING_USD = 1e-12
 

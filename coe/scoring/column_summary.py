@@ -8,10 +8,10 @@ from typing import Any
 import numpy as np
 import pyarrow as arrow
 
-from coe.data.arrow_columns import is_arrow_column
-from coe.data.empty_columns import EmptyCells
-from coe.data.parts import RawBlock
-from coe.data.records import GAPS
+from coe.io.data.arrow_columns import is_arrow_column
+from coe.io.data.empty_columns import EmptyCells
+from coe.io.data.parts import RawBlock
+from coe.io.data.records import GAPS
 from coe.types.pool import Column
 
 _FRACTION = re.compile(r"^ *[-+]?\d*[.,]\d*[1-9]\d*([eE][-+]?\d+)? *$", re.MULTILINE)

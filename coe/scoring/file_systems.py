@@ -12,8 +12,8 @@ from typing import IO, Any, cast
 import pyarrow as arrow
 from pyarrow import fs
 
-from coe.data.data_file import DataFile
 from coe.errors import Unavailable
+from coe.io.data.data_file import DataFile
 
 MIN_READ_AHEAD_BYTES = 2**16
 MAX_READ_AHEAD_BYTES = 2**23

@@ -19,8 +19,8 @@ from numpy.typing import NDArray
 
 from coe.cost.tokens import TokenUsage, call_usd, tier_price
 from coe.errors import CoeError, Problem, TooManyFailures, Unavailable
-from coe.llm.base_url import CHAT
-from coe.llm.retry_after import retry_after_s
+from coe.io.llm.base_url import CHAT
+from coe.io.llm.retry_after import retry_after_s
 from coe.members.base import Checked
 from coe.members.runners.openai_runner import OpenAIRunner, ParsedReply
 from coe.scoring.answer_cache import CachedAnswer, ModelAnswers

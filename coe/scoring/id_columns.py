@@ -12,7 +12,7 @@ import numpy as np
 import pyarrow as arrow
 from pyarrow import compute
 
-from coe.data.arrow_columns import is_arrow_column
+from coe.io.data.arrow_columns import is_arrow_column
 from coe.scoring.source import Block, TableSource
 
 FILE_COLUMN = "_file"

@@ -14,12 +14,12 @@ import numpy as np
 import orjson
 from numpy.typing import NDArray
 
-from coe.data.cells import checked_texts, numbers_of, stacked, stacked_integers
-from coe.data.image_rows import column_images, file_in, start_of
-from coe.data.integers import as_integers, integer_rule
-from coe.data.records import PLACEHOLDERS, TRUTHS, NoCell, is_gap, number, records
-from coe.data.table import Cells, Place, Table, cell_place
 from coe.errors import InvalidInput, Problem, Unavailable
+from coe.io.data.cells import checked_texts, numbers_of, stacked, stacked_integers
+from coe.io.data.image_rows import column_images, file_in, start_of
+from coe.io.data.integers import as_integers, integer_rule
+from coe.io.data.records import PLACEHOLDERS, TRUTHS, NoCell, is_gap, number, records
+from coe.io.data.table import Cells, Place, Table, cell_place
 from coe.members.token_limits import LengthGuard, too_long_problem
 from coe.scoring.source import TableSource, rows_of
 from coe.types import IntArray, Pool

@@ -8,12 +8,12 @@ from dataclasses import dataclass, field
 
 import numpy as np
 
+from coe.cost.formatting import usd
 from coe.cost.machines import HERE
 from coe.cost.model import SECONDS_PER_HOUR
-from coe.data.table_reader import BLOCK_ROWS
 from coe.errors import InvalidInput, Problem
+from coe.io.data.table_reader import BLOCK_ROWS
 from coe.ledger import Ledger
-from coe.report.formatting import usd
 from coe.scoring.budget import Budget
 from coe.scoring.items import Items, Layout
 from coe.scoring.source import Block, TableSource

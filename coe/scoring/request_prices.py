@@ -9,7 +9,7 @@ import numpy as np
 from numpy.typing import ArrayLike
 
 from coe.cost.tokens import calls_usd, tier_price
-from coe.profiling.quote import ASSUMED_COMPLETION, BYTES_PER_TOKEN
+from coe.members.profiling.quote import ASSUMED_COMPLETION, BYTES_PER_TOKEN
 from coe.scoring.answer_cache import CachedAnswer
 from coe.types import FloatArray, TokenPrice
 

@@ -23,11 +23,11 @@ import pyarrow as arrow
 from pyarrow import csv, fs, parquet
 
 from coe.errors import InvalidInput, Problem, Unavailable
+from coe.io.storage.permissions import private_folder
 from coe.scoring.file_systems import file_stamp, open_file_system, upload_file, wrap_storage_errors
 from coe.scoring.id_columns import IdColumn, escape_formulas, has_text_form, to_text
 from coe.scoring.results import COLUMNS
 from coe.scoring.source import TableSource
-from coe.storage.permissions import private_folder
 
 logger = logging.getLogger(__name__)
 

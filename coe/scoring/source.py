@@ -1,4 +1,4 @@
-"""The table that a job scores, streamed block by block from a disk or a bucket by the readers of `coe.data`."""
+"""The table that a job scores, streamed block by block from a disk or a bucket by the readers of `coe.io.data`."""
 
 from __future__ import annotations
 
@@ -11,16 +11,16 @@ from typing import Any
 import numpy as np
 from pyarrow import fs
 
-from coe.data import images
-from coe.data.arrays import read_arrays
-from coe.data.data_file import DataFile
-from coe.data.parts import MalformedLine, Part, RawBlock
-from coe.data.table import Cells, Table
-from coe.data.table_files import is_table, list_file, list_table
-from coe.data.table_folders import Listing, PartFile, files_below, is_marker, is_visible, select_parts, walk
-from coe.data.table_formats import Format, ending_of
-from coe.data.table_reader import BLOCK_ROWS, OpenPart, TableReader
 from coe.errors import InvalidInput, Problem, Stale
+from coe.io.data import images
+from coe.io.data.arrays import read_arrays
+from coe.io.data.data_file import DataFile
+from coe.io.data.parts import MalformedLine, Part, RawBlock
+from coe.io.data.table import Cells, Table
+from coe.io.data.table_files import is_table, list_file, list_table
+from coe.io.data.table_folders import Listing, PartFile, files_below, is_marker, is_visible, select_parts, walk
+from coe.io.data.table_formats import Format, ending_of
+from coe.io.data.table_reader import BLOCK_ROWS, OpenPart, TableReader
 from coe.scoring.file_systems import bucket_file, file_stamp, open_file_system, wrap_storage_errors
 from coe.types import IntArray
 

@@ -1,1 +1,1 @@
-"""The code that runs inside Ray Serve: the router, the members' replicas, and the connections between them."""
+"""The Ray Serve deployments: the router, the members' replicas, their connections, and the cluster beneath."""

@@ -23,13 +23,14 @@ import numpy as np
 
 from coe.cost.capacity import decoding_threads
 from coe.cost.model import usd_per_busy_s
-from coe.data.images import ImageFile
-from coe.data.lengths import length_function
 from coe.errors import Unavailable
+from coe.io.data.images import ImageFile
+from coe.io.data.lengths import length_function
+from coe.io.web.clock import now_s
 from coe.ledger import LedgerLimits
 from coe.ledger.answered_sample import AnsweredSampler
 from coe.ledger.input_sample import InputSampler, SampleExpiry
-from coe.report.findings.monitoring import shift_alert
+from coe.ledger.report.findings.monitoring import shift_alert
 from coe.router.audits import AuditSampler
 from coe.router.balancing import ROUTER
 from coe.router.certified_length import certified_length, skips_early_tiers
@@ -70,7 +71,6 @@ from coe.types import Plan
 from coe.types.batch_times import TimedBatch
 from coe.types.records import Answer, Record
 from coe.types.sums import HOUR_S, RouterFacts
-from coe.web.clock import now_s
 
 if TYPE_CHECKING:
     from opentelemetry.trace import Tracer

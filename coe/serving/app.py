@@ -18,15 +18,16 @@ from pydantic import BaseModel, ConfigDict, field_validator
 from ray import serve
 from ray.serve import Application, Deployment
 
-from coe.cluster.keeper import keeper_of
-from coe.cluster.labels import hosted_options, replica_options
-from coe.cluster.nodes import HEAD, Matching, Places
-from coe.cluster.replica_memory import requested_bytes
-from coe.cluster.serve_options import retry_after_options
-from coe.cluster.vcpu_replicas import max_replicas_per_node, stays_on_head
-from coe.cluster.versions import versioned
 from coe.cost.capacity import in_flight
+from coe.io.storage.migrations import migrate
 from coe.router.scaling import deployed_placements
+from coe.serving.cluster.keeper import keeper_of
+from coe.serving.cluster.labels import hosted_options, replica_options
+from coe.serving.cluster.nodes import HEAD, Matching, Places
+from coe.serving.cluster.replica_memory import requested_bytes
+from coe.serving.cluster.serve_options import retry_after_options
+from coe.serving.cluster.vcpu_replicas import max_replicas_per_node, stays_on_head
+from coe.serving.cluster.versions import versioned
 from coe.serving.deployment_replica import DeploymentReplica
 from coe.serving.http.protocol import ROUTER_QUEUE
 from coe.serving.member import HostedReplica, MemberReplica
@@ -36,7 +37,6 @@ from coe.serving.router import BoundRouter, Router
 from coe.serving.router_config import LiveConfig, RouterSettings, item_format
 from coe.serving.scaling_policy import ROUTER, member_options, router_options
 from coe.serving.serve_models import longest_call_s, longest_slo_s
-from coe.storage.migrations import migrate
 from coe.types import Access, Audits, LedgerLimits, Offer, Placement, Plan, Scaling, Tracing
 from coe.types.clients import ClientSettings
 
@@ -131,7 +131,7 @@ def application_on(
         logging: Serve's `logging_config`, if no file gives one.
         build_id: A value that makes Serve register the autoscaling policies again if it changes.
         is_bound: Whether it is part of the user's application, which has its own ingress.
-        prefix: The prefix of the deployments' names; see `coe.cluster.deployment_names`.
+        prefix: The prefix of the deployments' names; see `coe.serving.cluster.deployment_names`.
     """
     builder = _ApplicationBuilder(args, places, logging, build_id, is_bound, prefix)
 

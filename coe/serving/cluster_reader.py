@@ -11,16 +11,16 @@ from typing import Any
 
 import ray
 
-from coe.cluster.autoscaler import TIMEOUT_S, read_autoscaler
-from coe.cluster.deployment_names import planned_name, prefix_of, with_prefix
-from coe.cluster.nodes import NODE_ID_LABEL, Node, living
-from coe.cluster.pending import DeploymentState, deployment_states
-from coe.cluster.serve_state import application_details
+from coe.io.web.clock import now_s
 from coe.router.balancing import ROUTER
+from coe.serving.cluster import private_api
+from coe.serving.cluster.autoscaler import TIMEOUT_S, read_autoscaler
+from coe.serving.cluster.deployment_names import planned_name, prefix_of, with_prefix
+from coe.serving.cluster.nodes import NODE_ID_LABEL, Node, living
+from coe.serving.cluster.pending import DeploymentState, deployment_states
+from coe.serving.cluster.serve_state import application_details
 from coe.serving.cluster_snapshot import Checkpoint, ClusterSnapshot, NodeLifetime
 from coe.serving.inventory import with_known_gpus
-from coe.utils import private_api
-from coe.web.clock import now_s
 
 DETAILS_INTERVAL_S = 10.0
 """The time between readings of all replicas, which are expensive for Serve's controller."""

@@ -7,9 +7,9 @@ from collections.abc import Mapping
 from dataclasses import dataclass, field
 from typing import NamedTuple, Protocol
 
-from coe.cluster.autoscaler import AutoscalerState
-from coe.cluster.nodes import Node
-from coe.cluster.pending import DeploymentState
+from coe.serving.cluster.autoscaler import AutoscalerState
+from coe.serving.cluster.nodes import Node
+from coe.serving.cluster.pending import DeploymentState
 
 
 class NodeLifetime(NamedTuple):

@@ -8,8 +8,8 @@ import math
 from collections.abc import Callable
 from contextlib import suppress
 
-from coe.cluster.node_use import nodes_paid_by_others
 from coe.cost.fees import deployment_placements
+from coe.serving.cluster.node_use import nodes_paid_by_others
 from coe.serving.cluster_snapshot import Checkpoint, Cluster
 from coe.serving.node_meter import NodeMeter
 from coe.serving.node_startups import NodeStartups

@@ -10,15 +10,15 @@ from pathlib import Path
 import numpy as np
 from ray import serve
 
-from coe.cluster.deployment_client import CallFailed, DeploymentClient, Target
-from coe.cluster.deployment_names import prefix_of
-from coe.cluster.own_applications import name_prefix, own_name, start_application, wait_until_running
 from coe.cost.fees import deployment_placements
 from coe.errors import Unavailable
 from coe.members.base import BatchReply, make_runner
 from coe.members.fees import item_fees_usd
 from coe.members.runners.deployment_runner import DeploymentRunner
 from coe.router.queries import MemberReply
+from coe.serving.cluster.deployment_client import CallFailed, DeploymentClient, Target
+from coe.serving.cluster.deployment_names import prefix_of
+from coe.serving.cluster.own_applications import name_prefix, own_name, start_application, wait_until_running
 from coe.serving.logs import write_to_serves_log
 from coe.serving.recorder import Recorder
 from coe.types import ApiPrice, Placement, Plan, Pool

@@ -22,10 +22,10 @@ from typing import Any, ClassVar, Literal, Protocol, Self
 from pydantic import BaseModel, Field, model_validator
 
 from coe.errors import NewerVersion, check_version
+from coe.ledger.report.sums.audits import AuditSums
+from coe.ledger.report.sums.drift import AuditWindow, ClassMonitor, DriftAlert
+from coe.ledger.report.sums.shift import ShiftState
 from coe.ledger.sums_file import replace_file
-from coe.report.sums.audits import AuditSums
-from coe.report.sums.drift import AuditWindow, ClassMonitor, DriftAlert
-from coe.report.sums.shift import ShiftState
 from coe.router.tightening import Debt, GateController
 from coe.serving.live_totals import LiveTotals
 from coe.types import Plan

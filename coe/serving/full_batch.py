@@ -11,7 +11,7 @@ from statistics import median_low
 
 import numpy as np
 
-from coe.data.lengths import item_lengths
+from coe.io.data.lengths import item_lengths
 from coe.members.base import Batch, blank_batch
 from coe.members.checks.self_check import data_rows
 from coe.members.devices.assignment import Device

@@ -10,15 +10,15 @@ from typing import Any
 import ray
 from ray.util.scheduling_strategies import NodeAffinitySchedulingStrategy
 
-from coe.cluster.autoscaler import read_autoscaler
-from coe.cluster.deployment_names import with_prefix
-from coe.cluster.nodes import living
-from coe.cluster.pending import deployment_states
-from coe.cluster.serve_state import application_details
 from coe.cost.gpu_count import ray_share
 from coe.router.preemption import Gpu
+from coe.serving.cluster import private_api, private_controller
+from coe.serving.cluster.autoscaler import read_autoscaler
+from coe.serving.cluster.deployment_names import with_prefix
+from coe.serving.cluster.nodes import living
+from coe.serving.cluster.pending import deployment_states
+from coe.serving.cluster.serve_state import application_details
 from coe.serving.gpu_packing import START_S, GpuUsage
-from coe.utils import private_api, private_controller
 
 
 class GpuControl:

@@ -7,8 +7,8 @@ from collections import defaultdict
 from collections.abc import Awaitable, Callable, Iterator, Mapping, Sequence
 from typing import Any, NamedTuple
 
-from coe.cluster.nodes import Node
 from coe.router.preemption import Gpu, Resident
+from coe.serving.cluster.nodes import Node
 
 _CALL_TIMEOUT_S = 15.0
 

@@ -17,12 +17,12 @@ from contextlib import AbstractAsyncContextManager
 from dataclasses import dataclass, field
 from typing import Any, Protocol
 
-from coe.cluster.nodes import Node, is_selected
-from coe.cluster.pending import deployment_states
 from coe.router.balancing import ROUTER
 from coe.router.preemption import Gpu, Move, competing_gaps, misleading_gaps, moves_to_fit
+from coe.serving.cluster.nodes import Node, is_selected
+from coe.serving.cluster.pending import deployment_states
+from coe.serving.cluster.private_controller import LeavingNodes
 from coe.serving.gpu_layout import Reservations, foreign_gpus, gpus_of, read_reservations
-from coe.utils.private_controller import LeavingNodes
 
 log = logging.getLogger("coe.router")
 

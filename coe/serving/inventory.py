@@ -16,12 +16,12 @@ from typing import NamedTuple
 import ray
 from ray.util.scheduling_strategies import NodeAffinitySchedulingStrategy
 
-from coe.cluster.autoscaler import TIMEOUT_S
-from coe.cluster.labels import simulated_device
-from coe.cluster.nodes import Node, living, with_shared_gpus_marked
 from coe.members.devices.local_hardware import visible_gpus
-from coe.utils import private_api
-from coe.utils.capabilities import uses_private_apis
+from coe.serving.cluster import private_api
+from coe.serving.cluster.autoscaler import TIMEOUT_S
+from coe.serving.cluster.capabilities import uses_private_apis
+from coe.serving.cluster.labels import simulated_device
+from coe.serving.cluster.nodes import Node, living, with_shared_gpus_marked
 
 log = logging.getLogger("coe")
 

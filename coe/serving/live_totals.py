@@ -10,15 +10,15 @@ from collections.abc import Awaitable, Callable, Collection, Iterator, Mapping, 
 from typing import NamedTuple
 
 from coe.ledger import LedgerState
-from coe.report.findings.quality import claim_in_words
-from coe.report.live.types import Alert, LiveView
-from coe.report.live.view import audits_so_far, live_view
-from coe.report.pricing.bill import rent_usd
-from coe.report.summarise import report_so_far
-from coe.report.sums.audits import Audited, AuditSums
-from coe.report.sums.running_totals import RunningTotals
-from coe.report.sums.shift import ShiftMonitor
-from coe.report.types import Report
+from coe.ledger.report.findings.quality import claim_in_words
+from coe.ledger.report.live.types import Alert, LiveView
+from coe.ledger.report.live.view import audits_so_far, live_view
+from coe.ledger.report.pricing.bill import rent_usd
+from coe.ledger.report.summarise import report_so_far
+from coe.ledger.report.sums.audits import Audited, AuditSums
+from coe.ledger.report.sums.running_totals import RunningTotals
+from coe.ledger.report.sums.shift import ShiftMonitor
+from coe.ledger.report.types import Report
 from coe.serving.http.metrics import exposition, fleet_exposition, ledger_exposition, ledger_notes, process_exposition
 from coe.serving.node_startups import NodeStartups
 from coe.serving.pending_alerts import PendingAlerts

@@ -19,12 +19,12 @@ import numpy as np
 import ray
 from ray import serve
 
-from coe.cluster.labels import is_encrypted, simulated_device
 from coe.members.base import Checked, blank_batch, make_runner
 from coe.members.devices.assignment import CPU
 from coe.members.fees import item_fees_usd
 from coe.router.queries import MemberReply
 from coe.serving.batch_executor import BatchExecutor
+from coe.serving.cluster.labels import is_encrypted, simulated_device
 from coe.serving.device_alert import device_alert
 from coe.serving.full_batch import calibrate
 from coe.serving.gpu_layout import GpuReservation

@@ -8,7 +8,6 @@ from collections.abc import Callable
 from dataclasses import replace
 from pathlib import Path
 
-from coe.cluster.labels import simulated_device
 from coe.cost import rentals
 from coe.cost.capacity import decoding_threads
 from coe.cost.machines import HERE
@@ -18,6 +17,7 @@ from coe.members.checks.self_check import FailedSelfCheck, UnreadableSample, run
 from coe.members.devices.assignment import CPU, Device, is_out_of_memory, own_code_problem, placed_on, unusable
 from coe.members.devices.host_memory import release_freed_memory
 from coe.serving.batch_executor import error_line, is_gpu_error
+from coe.serving.cluster.labels import simulated_device
 from coe.types import Member, Offer, Placement, Pool
 
 log = logging.getLogger("coe.member")

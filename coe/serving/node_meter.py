@@ -19,9 +19,9 @@ from collections.abc import Iterable, Mapping, Sequence
 from dataclasses import dataclass
 from itertools import pairwise
 
-from coe.cluster.nodes import Node, is_selected, possible_offers, relative_size
 from coe.cost.pods import nodes_filled
 from coe.router.scaling import node_bounds
+from coe.serving.cluster.nodes import Node, is_selected, possible_offers, relative_size
 from coe.serving.cluster_snapshot import ClusterSnapshot, NodeLifetime
 from coe.types import Offer, Plan, Scaling
 from coe.types.hardware import ALWAYS_PAID

@@ -11,7 +11,7 @@ import math
 from collections import deque
 from statistics import median
 
-from coe.report.live.types import ObservedStartup
+from coe.ledger.report.live.types import ObservedStartup
 from coe.serving.cluster_snapshot import ClusterSnapshot
 from coe.types import Plan, Scaling
 from coe.types.scenarios import start_key

@@ -9,11 +9,11 @@ from typing import Any
 
 import ray
 
-from coe.cluster.autoscaler import read_autoscaler
-from coe.cluster.deployment_names import planned_name, prefix_of
-from coe.cluster.nodes import Matching, Node
-from coe.cluster.serve_state import application_details
 from coe.router.balancing import ROUTER
+from coe.serving.cluster.autoscaler import read_autoscaler
+from coe.serving.cluster.deployment_names import planned_name, prefix_of
+from coe.serving.cluster.nodes import Matching, Node
+from coe.serving.cluster.serve_state import application_details
 from coe.serving.inventory import read_nodes
 from coe.types import Offer, Plan, Scaling
 

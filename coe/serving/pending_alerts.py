@@ -6,10 +6,10 @@ import logging
 from collections.abc import Collection
 from typing import NamedTuple
 
-from coe.cluster.pending import describe_missing_node, next_step
-from coe.report import formatting
+from coe.cost import formatting
 from coe.router.balancing import ROUTER
 from coe.router.fleet import START_MARGIN
+from coe.serving.cluster.pending import describe_missing_node, next_step
 from coe.serving.cluster_snapshot import ClusterSnapshot
 from coe.types import Plan, Scaling
 

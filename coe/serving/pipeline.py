@@ -19,7 +19,7 @@ from typing import Any, NamedTuple
 
 import numpy as np
 
-from coe.data.images import BadPicture
+from coe.io.data.images import BadPicture
 from coe.members.base import Batch, BatchReply, Checked
 from coe.members.preprocessing import PreprocessingPool, Step, apply_chains, apply_chains_to_batch, takes_batches
 from coe.router.queries import DeviceLost, MemberReply

@@ -6,12 +6,12 @@ import asyncio
 import logging
 from collections.abc import Callable, Collection, Mapping
 
-from coe.cluster.nodes import Node, possible_offers, relative_size
 from coe.cost.fees import deployment_placements, replica_usd_per_hour
+from coe.cost.money import parts_of_machine
 from coe.cost.pods import nodes_filled
 from coe.ledger import Ledger, LedgerState
-from coe.report.money import parts_of_machine
 from coe.router.bursts import BurstMeter
+from coe.serving.cluster.nodes import Node, possible_offers, relative_size
 from coe.serving.node_meter import NodeMeter
 from coe.serving.replica_discovery import EVERY_S
 from coe.types import Plan, PlannedNodes

@@ -21,11 +21,11 @@ import ray
 from ray import serve
 from ray.serve.schema import ReplicaState
 
-from coe.cluster.deployment_names import with_prefix
-from coe.cluster.serve_state import deployment_details
-from coe.utils import capabilities, private_api
-from coe.utils.capabilities import uses_private_apis
-from coe.utils.private_api import serve_controller
+from coe.serving.cluster import capabilities, private_api
+from coe.serving.cluster.capabilities import uses_private_apis
+from coe.serving.cluster.deployment_names import with_prefix
+from coe.serving.cluster.private_api import serve_controller
+from coe.serving.cluster.serve_state import deployment_details
 
 EVERY_S = 1.0
 UNCHANGED_S = 30.0

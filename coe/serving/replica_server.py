@@ -24,7 +24,7 @@ from typing import Any
 
 import numpy as np
 
-from coe.cluster.ports import listed_ports
+from coe.members.servers.ports import listed_ports
 from coe.router.queries import DeviceLost, InvalidReply, MemberReply, Withdrawn
 from coe.serving.transport import Address
 from coe.serving.wire import (

@@ -19,11 +19,13 @@ import numpy as np
 from fastapi import FastAPI, Response
 from ray.serve.handle import DeploymentHandle
 
-from coe.cluster.serve_options import ingress
+from coe.io.web.clock import now_s
 from coe.router.audits import AuditSampler
 from coe.router.queries import AnswersCallback, Overloaded, Unanswered
 from coe.serving.active_plan import ActivePlan
 from coe.serving.background_jobs import BackgroundJob, JobSupervisor
+from coe.serving.cluster import capabilities
+from coe.serving.cluster.serve_options import ingress
 from coe.serving.gpu_control import GpuControl
 from coe.serving.gpu_packing import GpuPacking
 from coe.serving.http.frontend import Frontend
@@ -41,8 +43,6 @@ from coe.serving.shared_totals import TotalsRequest
 from coe.serving.telemetry import provider_of
 from coe.serving.work_report import WorkReport
 from coe.types.records import Answer
-from coe.utils import capabilities
-from coe.web.clock import now_s
 
 log = logging.getLogger("coe.router")
 

@@ -19,15 +19,15 @@ from typing import TYPE_CHECKING, Any
 from ray.serve.autoscaling_policy import replica_queue_length_autoscaling_policy
 from ray.serve.config import AutoscalingConfig
 
-from coe.cluster.deployment_names import planned_name, prefix_of
 from coe.router import balancing
 from coe.router.fleet import Fleet, needs_fleet_policy
 from coe.router.scaling import Bounds, ReplicaPolicy, Sizing, replica_bounds, replicas_for
+from coe.serving.cluster.capabilities import needs_autoscaling_for_stats
+from coe.serving.cluster.deployment_names import planned_name, prefix_of
 from coe.serving.fleet_state import Observation, decide_in_fleet
 from coe.serving.reported_work import NO_SHORTAGE, OBTAINABLE, store_work, stored_work
 from coe.serving.takeover import Progress, takeover_of
-from coe.storage.moved_modules import renamed
-from coe.utils.capabilities import needs_autoscaling_for_stats
+from coe.utils.moved_modules import renamed
 
 if TYPE_CHECKING:
     from ray.serve.config import AutoscalingContext

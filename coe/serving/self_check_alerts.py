@@ -6,7 +6,7 @@ import asyncio
 import logging
 from collections.abc import Awaitable, Callable, Collection, Mapping
 
-from coe.report.live.types import Alert
+from coe.ledger.report.live.types import Alert
 from coe.types import Plan
 
 log = logging.getLogger("coe.router")

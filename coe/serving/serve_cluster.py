@@ -11,9 +11,11 @@ import ray
 from ray import serve
 from ray.serve.handle import DeploymentHandle
 
-from coe.cluster.deployment_names import name_conflict, prefix_of
-from coe.cluster.nodes import living
 from coe.router.balancing import ROUTER
+from coe.serving.cluster import capabilities
+from coe.serving.cluster.deployment_names import name_conflict, prefix_of
+from coe.serving.cluster.nodes import living
+from coe.serving.cluster.private_api import unchecked_handle, with_configured_transport
 from coe.serving.cluster_reader import ClusterReader, PublicClusterReader
 from coe.serving.inventory import with_known_gpus
 from coe.serving.live_totals import Told
@@ -21,8 +23,6 @@ from coe.serving.replica_discovery import Replicas
 from coe.serving.shared_totals import TotalsRequest
 from coe.serving.surroundings import ClusterView, ReplicaNodes
 from coe.serving.transport import Address
-from coe.utils import capabilities
-from coe.utils.private_api import unchecked_handle, with_configured_transport
 
 log = logging.getLogger("coe.router")
 

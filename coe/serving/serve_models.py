@@ -11,8 +11,8 @@ import numpy as np
 import ray
 from ray.serve.handle import DeploymentHandle
 
-from coe.data.lengths import length_function
 from coe.errors import Unavailable
+from coe.io.data.lengths import length_function
 from coe.router.admission import max_request_s
 from coe.router.cold_start import deployments_allowed_at_zero
 from coe.router.fleet import needs_fleet_policy

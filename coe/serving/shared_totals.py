@@ -13,7 +13,7 @@ from collections.abc import Callable
 from dataclasses import dataclass, field
 from typing import NamedTuple
 
-from coe.report.sums.running_totals import RunningTotals, Sums
+from coe.ledger.report.sums.running_totals import RunningTotals, Sums
 from coe.router.tightening import Debt, DebtChange
 from coe.types.records import Audit, Auditing, NodeSpan, Record
 from coe.types.shift import ShiftCounts

@@ -2,10 +2,10 @@
 
 from __future__ import annotations
 
-from coe.cluster.autoscaler import RECENT_FAILURE_S, AutoscalerState
-from coe.cluster.nodes import is_selected
-from coe.cluster.pending import DeploymentState
 from coe.router.scaling import replicas_per_node
+from coe.serving.cluster.autoscaler import RECENT_FAILURE_S, AutoscalerState
+from coe.serving.cluster.nodes import is_selected
+from coe.serving.cluster.pending import DeploymentState
 from coe.serving.cluster_snapshot import ClusterSnapshot
 from coe.types import Placement, Plan
 

@@ -8,8 +8,8 @@ from __future__ import annotations
 import asyncio
 from collections.abc import Callable, Collection, Mapping
 
-from coe.cluster.nodes import Node
 from coe.router.queries import Call, MemberReply
+from coe.serving.cluster.nodes import Node
 from coe.serving.cluster_snapshot import Cluster
 from coe.serving.drift_state import DriftStore
 from coe.serving.live_totals import Told

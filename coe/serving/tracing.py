@@ -26,6 +26,8 @@ from starlette.datastructures import Headers
 from starlette.types import ASGIApp, Message, Receive, Scope, Send
 
 from coe.errors import NotAnswered
+from coe.io.web.access import AccessPolicy
+from coe.io.web.request_context import path_of
 from coe.router.queries import Query
 from coe.serving.http.handle_api import HandleApi
 from coe.serving.http.protocol import Service
@@ -33,8 +35,6 @@ from coe.serving.http.v2.messages import SERVICE
 from coe.serving.http.v2.messages import Message as Rpc
 from coe.serving.http.v2.rpc import V2Rpc
 from coe.types.records import Answer, BatchRun, Record
-from coe.web.access import AccessPolicy
-from coe.web.request_context import path_of
 
 NANO = 1e9
 UNROUTED = frozenset({401, 404, 405, 429})

@@ -31,8 +31,8 @@ from typing import Any, Literal
 import numpy as np
 import orjson
 
-from coe.cluster.labels import MAX_MESSAGE_BYTES
 from coe.router.queries import holds_files
+from coe.serving.cluster.labels import MAX_MESSAGE_BYTES
 
 SILENT_S = 5
 """Seconds after which a silent connection is probed; it is closed after three times as many again."""

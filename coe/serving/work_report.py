@@ -8,9 +8,9 @@ from collections import deque
 from collections.abc import Mapping
 from types import MappingProxyType
 
-from coe.cluster.pending import UPDATE_NODE_GROUPS
 from coe.router.fleet import Fleet, needs_fleet_policy
 from coe.router.scaling import configured_maximum, deployed_placements
+from coe.serving.cluster.pending import UPDATE_NODE_GROUPS
 from coe.serving.reported_work import NO_SHORTAGE, OBTAINABLE
 from coe.serving.scaling_policy import MODEL_WORK, ROUTER_WORK
 from coe.types import Placement, Plan, Scaling

@@ -6,7 +6,6 @@ from collections.abc import Mapping, Sequence
 from functools import partial
 from typing import TYPE_CHECKING, Any
 
-from coe.storage.moved_modules import renamed
 from coe.types.base import (
     significant,
 )
@@ -20,6 +19,7 @@ from coe.types.plan_parts import (
 from coe.types.provenance import describe_timing_origin
 from coe.types.quotas import family_limits
 from coe.utils.frames import to_frame
+from coe.utils.moved_modules import renamed
 
 if not TYPE_CHECKING:  # a type checker would accept any misspelled name
     __getattr__ = partial(renamed, __name__)

@@ -18,20 +18,19 @@ from pathlib import Path
 
 import coe
 from coe.cli.console import quiet_solver
+from coe.cost import formatting
+from coe.deploy.services import bills, shutdown
+from coe.deploy.up import bench
+from coe.io.storage import files
+from coe.ledger.report.types import Report
+from coe.ledger.report.views.html import render_html
+from coe.ledger.report.views.plots import report_plots
+from coe.ledger.report.views.summary_text import WIDTH, cost_table, summary_lines
 from coe.members.base import make_runner
 from coe.members.devices import local_hardware
-from coe.profiling.measure import measure
-from coe.project import shutdown
+from coe.members.profiling.measure import measure
+from coe.opening import kind_of
 from coe.project.cache import FOLDER, MANIFEST
-from coe.project.classifiers import bills
-from coe.project.classifiers.serve import bench
-from coe.project.opening import kind_of
-from coe.report import formatting
-from coe.report.types import Report
-from coe.report.views.html import render_html
-from coe.report.views.plots import report_plots
-from coe.report.views.summary_text import WIDTH, cost_table, summary_lines
-from coe.storage import files
 
 HERE = Path(__file__).parent
 BATCH = 64

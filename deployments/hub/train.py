@@ -14,7 +14,7 @@ import yaml
 from sentence_transformers import SentenceTransformer
 from sklearn.model_selection import train_test_split
 
-from coe.students.logistic import logistic_regression
+from coe.members.students.logistic import logistic_regression
 
 HERE = Path(__file__).parent
 

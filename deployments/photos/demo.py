@@ -23,7 +23,7 @@ from scipy.stats import binomtest
 import coe
 from coe.cli.console import quiet_solver
 from coe.errors import CoeError, InvalidInput, Problem, Unavailable
-from coe.web.load import open_loop, request_bytes
+from coe.io.web.load import open_loop, request_bytes
 from deployments.local_service import URL, measure_cpu_s, require_free_port, running
 from deployments.measuring import log, log_step
 from deployments.photos import sample_images

@@ -15,7 +15,7 @@ from PIL import Image, ImageOps
 from ray import serve
 from starlette.requests import Request
 
-from coe.deploy.connection import start_here
+from coe.serving.cluster.connection import start_here
 
 MAX_BATCH_SIZE = 8
 

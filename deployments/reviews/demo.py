@@ -27,10 +27,10 @@ from scipy.stats import binomtest
 
 import coe
 from coe.cli.console import quiet_solver
-from coe.data.dataset import DataSet
+from coe.deploy.up.load_test import drive
 from coe.errors import CoeError, Unavailable
-from coe.project.classifiers.keys.cascade_key import cascade_entries
-from coe.project.classifiers.serve.load_test import drive
+from coe.io.data.dataset import DataSet
+from coe.project.keys.cascade_key import cascade_entries
 from deployments.measuring import CpuMeter, log, log_step, serving_processes, title
 
 HERE = Path(__file__).parent

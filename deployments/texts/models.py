@@ -23,7 +23,7 @@ import skops.io
 from sklearn.feature_extraction.text import TfidfVectorizer
 from sklearn.pipeline import make_pipeline
 
-from coe.students.logistic import logistic_regression
+from coe.members.students.logistic import logistic_regression
 
 HERE = Path(__file__).parent
 DEFAULT_DATA = HERE.resolve().parents[1] / ".cache/data"

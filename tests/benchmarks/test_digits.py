@@ -6,7 +6,7 @@ import pytest
 from sklearn.svm import SVC
 
 from benchmarks.classifiers.digits import Result, measure, pool, summary
-from tests.classifier.fixed_timings import fix_timings
+from tests.estimator.fixed_timings import fix_timings
 
 
 def test_the_summary_includes_splits_without_a_certificate() -> None:

@@ -20,7 +20,7 @@ from coe.cascade.counts import PairedCounts
 from coe.cascade.evaluate import evaluate
 from coe.cascade.groups import betting_test_passes, betting_upper_bound
 from coe.errors import InvalidInput, Stale
-from coe.storage import files
+from coe.io.storage import files
 from coe.types import Cascade, Claim, Tier
 from coe.types.cascades import GroupLosses
 from coe.types.tables import PredictionTable

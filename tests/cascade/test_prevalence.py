@@ -14,7 +14,7 @@ from coe.cascade.certificates import verify_certificate
 from coe.cascade.counts import PairedCounts
 from coe.cascade.evaluate import evaluate, mistakes_usd, route
 from coe.errors import InvalidInput
-from coe.simulator.network import items_of
+from coe.placement.simulator.network import items_of
 from coe.types.cascades import StratumLoss
 from tests.cascade.tables_case import COSTS, table
 

@@ -10,9 +10,9 @@ from pathlib import Path
 
 import pytest
 
+from coe.opening import kind_of
 from coe.project.consent import agree, agree_to_folder, new_actions
 from coe.project.folder import ProjectFolder
-from coe.project.opening import kind_of
 
 PROGRAM = Path(sys.executable).parent / "coe"
 MODELS = "open({0!r}, 'a').write('ran ')\nraise ImportError('only a mark')\n"

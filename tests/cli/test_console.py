@@ -10,7 +10,7 @@ from rich.console import Console
 
 from coe.cli import console
 from coe.cli.console import for_terminal
-from coe.utils.progress import Activity
+from coe.project.progress import Activity
 
 TEXT = """$3 saved: a sentence that is longer than the terminal
 

@@ -7,10 +7,10 @@ import pytest
 
 from coe.cli import console
 from coe.cli.main import VERBS, run
+from coe.ledger.report.summary import SummaryTier
+from coe.ledger.report.views.summary_text import WIDTH, summary_lines
 from coe.project.file import read_project
-from coe.report.summary import SummaryTier
-from coe.report.views.summary_text import WIDTH, summary_lines
-from coe.utils.progress import UnevenStep
+from coe.project.progress import UnevenStep
 from docs.examples import COLUMNS, MANUAL
 
 SCREEN_LINES = 24

@@ -11,9 +11,9 @@ import pytest
 import uvicorn
 
 from coe.cli.main import run
-from coe.project.classifiers.serve import simulated_page
-from coe.project.classifiers.serve.simulated_page import CHUNK_S, SimulatedTraffic
-from coe.simulator.trial import Trial
+from coe.deploy.up import simulated_page
+from coe.deploy.up.simulated_page import CHUNK_S, SimulatedTraffic
+from coe.placement.simulator.trial import Trial
 from tests.support import factories
 from tests.support.plan_case import planned
 

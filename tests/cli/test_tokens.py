@@ -7,7 +7,7 @@ from pathlib import Path
 import pytest
 
 from coe.cli.main import run
-from coe.web.tokens import TokenList
+from coe.io.web.tokens import TokenList
 
 
 def test_clients_are_listed_and_revoked(

@@ -8,10 +8,10 @@ import pytest
 from hypothesis import given
 from hypothesis import strategies as st
 
-from coe.cluster.labels import label_value
 from coe.cost.accelerators import ACCELERATORS, AMBIGUOUS, accelerator, find, maker_of, ray_type
 from coe.cost.mig import gpu_fraction
 from coe.errors import InvalidInput
+from coe.serving.cluster.labels import label_value
 
 
 @pytest.mark.parametrize(

@@ -10,8 +10,8 @@ import pytest
 from coe.cost.model import unit_costs
 from coe.cost.tokens import calls_usd
 from coe.errors import InvalidInput
-from coe.planner.call_prices import call_prices
-from coe.planner.candidates import PlanningInputs, hosted_members
+from coe.placement.solver.call_prices import call_prices
+from coe.placement.solver.candidates import PlanningInputs, hosted_members
 from coe.types import ApiPrice, Prices, Profiles, TokenLengths
 from coe.types.tables import PredictionTable
 from tests.support import factories, hosted_case

@@ -11,7 +11,7 @@ import coe
 from coe.cost import instance_types, machines
 from coe.cost.estimate import VNNI_SPEEDUP, CoreTimes
 from coe.errors import InvalidInput
-from coe.profiling.estimate import profiles_on
+from coe.members.profiling.estimate import profiles_on
 
 
 def types_of(entries, **options):

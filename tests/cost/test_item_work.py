@@ -13,13 +13,13 @@ from benchmarks.simulator.reference_engine import Engine
 from coe.cascade.evaluate import route
 from coe.cost.capacity import MAX_BATCH_WORK, service_s
 from coe.cost.item_work import audited_work, batch_times_s, relative_work, with_work
-from coe.planner.call_prices import call_prices
+from coe.placement.simulator.arrivals import poisson, stream
+from coe.placement.simulator.compiled_run import run_compiled
+from coe.placement.simulator.router_run import run_routers
+from coe.placement.simulator.virtual_clock import run_virtually
+from coe.placement.solver.call_prices import call_prices
 from coe.router.demand import DemandMeter
 from coe.router.queries import CostTracker, MemberReply
-from coe.simulator.arrivals import poisson, stream
-from coe.simulator.compiled_run import run_compiled
-from coe.simulator.router_run import run_routers
-from coe.simulator.virtual_clock import run_virtually
 from coe.types import BatchTiming, Cascade, Profiles, Scaling, Tier
 from coe.types.records import BatchRun
 from coe.types.sizes import ItemSizes, RelativeWork, SizeCurve, WorkBySize

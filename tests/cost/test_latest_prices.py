@@ -16,7 +16,7 @@ from coe.cost.machines import name_of, price_list
 from coe.cost.sources import latest
 from coe.cost.sources.latest import HOSTED, renewed
 from coe.errors import InvalidInput
-from coe.storage import files
+from coe.io.storage import files
 from coe.types import Prices
 from tests.support.threaded_server import listening
 

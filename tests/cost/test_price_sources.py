@@ -15,7 +15,6 @@ from hypothesis import HealthCheck, given, settings
 from hypothesis import strategies as st
 
 from coe.cli.main import run
-from coe.cluster.labels import label_value
 from coe.cost.accelerators import is_slice
 from coe.cost.instance_types import has_attached_gpus
 from coe.cost.machines import price_list
@@ -25,7 +24,8 @@ from coe.cost.sources import import_prices
 from coe.cost.sources.options import PriceOptions
 from coe.cost.tokens import TokenUsage, known_usd
 from coe.errors import InvalidInput
-from coe.storage import files
+from coe.io.storage import files
+from coe.serving.cluster.labels import label_value
 from coe.types import ApiPrice, Offer, Prices
 from coe.types.hardware import provenance
 from tests.support.published_data import DATA, needs_data, skip_without

@@ -21,8 +21,8 @@ from typing import Any
 
 import yaml
 
-from coe.deploy.local_cluster import free_port
 from coe.deploy.manifests import kuberay
+from coe.serving.cluster.local_cluster import free_port
 
 LOOPBACK = "127.0.0.1"
 

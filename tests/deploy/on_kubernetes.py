@@ -18,8 +18,8 @@ from coe.deploy.build import serve_config, write_folder
 from coe.deploy.manifests import provider_names
 from coe.deploy.manifests.kubernetes_notes import replace_head_command
 from coe.deploy.manifests.node_selection import GKE_ACCELERATOR_LABEL, INSTANCE_LABEL
-from coe.deploy.node_groups import TOKENS_THERE
-from coe.storage.files import to_yaml
+from coe.io.storage.files import to_yaml
+from coe.serving.cluster.node_groups import TOKENS_THERE
 from coe.types import Access, BearerTokens, Plan, Scaling
 from coe.types.kubernetes import KubernetesSettings
 from tests.deploy.kubernetes_case import LOOPBACK, control_plane, eventually, pods_of

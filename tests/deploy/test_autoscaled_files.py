@@ -10,10 +10,10 @@ from ray.autoscaler.v2.scheduler import ResourceDemandScheduler, SchedulingReque
 from ray.core.generated.autoscaler_pb2 import ResourceRequest, ResourceRequestByCount
 from ray.core.generated.common_pb2 import LABEL_OPERATOR_IN
 
-from coe.cluster.labels import NODE_TYPE_LABEL, replica_options
 from coe.deploy.build import check_launcher, serve_config
 from coe.deploy.manifests.cluster_files import cluster_files
 from coe.deploy.manifests.kuberay import AUTOSCALER_MILLICPUS, DRAIN_ENV, check_ray_service
+from coe.serving.cluster.labels import NODE_TYPE_LABEL, replica_options
 from coe.types import Access, Scaling
 from tests.deploy.manifests_case import NEW_CLUSTER, reaction
 from tests.support.fleet_case import SETUP, aws_plan, gcp_plan, small_plan, snapshot
@@ -139,7 +139,7 @@ def test_only_plans_with_spot_workers_watch_for_notices(cloud):
     def commands(plan):
         return " ".join(generate(plan, None).launcher["worker_start_ray_commands"])
 
-    assert f"coe.cluster.spot_notice {cloud} http://" in commands(with_spot_nodes(PLANS[cloud]))
+    assert f"coe.serving.cluster.spot_notice {cloud} http://" in commands(with_spot_nodes(PLANS[cloud]))
     assert "spot_notice" not in commands(aws_plan())
 
 

@@ -7,7 +7,7 @@ import sys
 
 import pytest
 
-from coe.deploy import local_cluster
+from coe.serving.cluster import local_cluster
 
 CALL = """
 import grpc

@@ -4,13 +4,14 @@ import pytest
 from ray import serve
 
 import coe
-from coe.cluster.nodes import AnyNode
-from coe.deploy import applications, bound_updates
+from coe.deploy import bound_updates
 from coe.deploy.blueprint import Blueprint
 from coe.serving import cluster_reader
 from coe.serving.app import CascadeArgs
+from coe.serving.cluster import applications
+from coe.serving.cluster.nodes import AnyNode
+from coe.serving.cluster.private_api import build_app
 from coe.serving.occupancy import reserved_cpus
-from coe.utils.private_api import build_app
 from tests.support.fleet_case import aws_plan
 
 PLAN = aws_plan()

@@ -8,13 +8,13 @@ import pytest
 from ray import serve
 
 from benchmarks.service.updates.model import RayModel
-from coe.cluster.nodes import AnyNode, Node
 from coe.deploy import bound_updates, rolling_update
 from coe.deploy.blueprint import Blueprint
 from coe.errors import Unavailable
 from coe.router.balancing import ROUTER
 from coe.serving.app import CascadeArgs
-from coe.utils.private_api import build_app
+from coe.serving.cluster.nodes import AnyNode, Node
+from coe.serving.cluster.private_api import build_app
 from tests.support.fleet_case import aws_plan
 
 PLAN = aws_plan()

@@ -8,7 +8,7 @@ import pytest
 from coe import serve
 from coe.cli.main import run
 from coe.deploy import doctor
-from coe.utils import capabilities
+from coe.serving.cluster import capabilities
 
 pytestmark = pytest.mark.slow
 

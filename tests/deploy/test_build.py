@@ -10,14 +10,14 @@ import pytest
 import yaml
 from ray.serve.schema import ServeDeploySchema
 
-from coe.cluster.labels import NODE_TYPE_LABEL
-from coe.cluster.nodes import HEAD
 from coe.deploy.build import _check_keys, header, serve_config
 from coe.errors import InvalidInput, Stale
+from coe.io.storage.files import to_yaml
 from coe.members.code import fingerprint
 from coe.serving.app import CascadeArgs, build
+from coe.serving.cluster.labels import NODE_TYPE_LABEL
+from coe.serving.cluster.nodes import HEAD
 from coe.serving.model_loading import loaded
-from coe.storage.files import to_yaml
 from coe.types import Member, Prices
 from tests.support import factories
 from tests.support.plan_case import planned

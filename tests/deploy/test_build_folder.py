@@ -17,7 +17,6 @@ from ray.autoscaler._private.util import prepare_config, validate_config
 from ray.serve.schema import ServeDeploySchema
 
 from coe import __version__
-from coe.cluster.labels import NODE_TYPE_LABEL, node_labels
 from coe.deploy.build import check_launcher, gate_paths, serve_config, setup_here, write_folder
 from coe.deploy.manifests.budgets import BUDGET
 from coe.deploy.manifests.cloud_access import AWS_ACCESS, GCP_ACCESS
@@ -26,9 +25,10 @@ from coe.deploy.manifests.kuberay import ray_service
 from coe.deploy.manifests.kustomization import KUSTOMIZATION, KUSTOMIZE_CONFIG
 from coe.deploy.manifests.launcher import launcher
 from coe.deploy.manifests.systemd import HEAD_UNIT, WORKER_UNIT
-from coe.deploy.node_groups import FOLDER, MARK, TOKENS
 from coe.errors import InvalidInput, Stale
 from coe.methods.gates import Gate, save
+from coe.serving.cluster.labels import NODE_TYPE_LABEL, node_labels
+from coe.serving.cluster.node_groups import FOLDER, MARK, TOKENS
 from coe.types import Access, Cascade, Plan, Tier
 from tests.support.fleet_case import ROOT, SETUP, aws_plan, gcp_plan, small_plan, snapshot
 

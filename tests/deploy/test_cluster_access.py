@@ -13,7 +13,7 @@ from ray.autoscaler._private.util import prepare_config, validate_config
 
 from coe.deploy.manifests.cloud_access import AWS_ACCESS, AWS_IMAGE, GCP_ACCESS
 from coe.deploy.manifests.cluster_files import cluster_files
-from coe.deploy.node_groups import ClusterSetup
+from coe.serving.cluster.node_groups import ClusterSetup
 from coe.types import Plan
 from tests.deploy.manifests_case import SERVE
 from tests.support.fleet_case import SETUP, aws_plan, gcp_plan

@@ -25,8 +25,6 @@ from ray.autoscaler.v2.schema import AutoscalerInstance
 from ray.core.generated.autoscaler_pb2 import NodeState, NodeStatus
 from ray.core.generated.instance_manager_pb2 import Instance, NodeKind
 
-from coe.cluster.labels import NODE_TYPE_LABEL, SERVE_ENV, replica_options, whole_node_options
-from coe.cluster.replica_memory import MEMORY_LABEL
 from coe.deploy.build import check_launcher
 from coe.deploy.manifests.budgets import BUDGET
 from coe.deploy.manifests.cloud_access import AWS_ACCESS
@@ -36,7 +34,9 @@ from coe.deploy.manifests.kustomization import KUSTOMIZATION, KUSTOMIZE_CONFIG
 from coe.deploy.manifests.launcher import launcher
 from coe.deploy.manifests.provider_names import google_accelerator, instance
 from coe.deploy.manifests.systemd import HEAD_UNIT, WORKER_UNIT
-from coe.deploy.node_groups import (
+from coe.errors import InvalidInput
+from coe.serving.cluster.labels import NODE_TYPE_LABEL, SERVE_ENV, replica_options, whole_node_options
+from coe.serving.cluster.node_groups import (
     FOLDER,
     MARK,
     cluster_name,
@@ -46,7 +46,7 @@ from coe.deploy.node_groups import (
     node_groups,
     slugs,
 )
-from coe.errors import InvalidInput
+from coe.serving.cluster.replica_memory import MEMORY_LABEL
 from coe.types import Access, Cascade, Link, Offer, Plan, RouterPlacement, Sites, Tier
 from tests.deploy.manifests_case import SERVE
 from tests.support import factories

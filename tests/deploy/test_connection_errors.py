@@ -8,10 +8,10 @@ from types import SimpleNamespace as Record
 import pytest
 from ray.core.generated.gcs_pb2 import GcsNodeInfo
 
-from coe.deploy import connection
-from coe.deploy.connection import connect, token_settings
-from coe.deploy.local_cluster import free_port
 from coe.errors import Unavailable
+from coe.serving.cluster import connection
+from coe.serving.cluster.connection import connect, token_settings
+from coe.serving.cluster.local_cluster import free_port
 
 
 def test_each_reason_is_told() -> None:

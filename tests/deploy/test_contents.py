@@ -6,9 +6,9 @@ from pathlib import Path
 
 import pytest
 
-from coe.deploy.contents import contents
-from coe.deploy.ignore_file import IGNORE
-from coe.deploy.node_groups import MARK
+from coe.serving.cluster.contents import contents
+from coe.serving.cluster.ignore_file import IGNORE
+from coe.serving.cluster.node_groups import MARK
 
 PLAN = [
     {"runner": "torch", "model": "nets.small:net", "weights": "small.safetensors", "options": {"labels": "names.csv"}}

@@ -4,8 +4,8 @@ from __future__ import annotations
 
 from pathlib import Path
 
-from coe.deploy.contents import contents
-from coe.deploy.deployment_packages import shares
+from coe.serving.cluster.contents import contents
+from coe.serving.cluster.deployment_packages import shares
 
 
 def test_a_program_does_not_get_what_only_another_needs(tmp_path: Path) -> None:

@@ -15,14 +15,14 @@ import pytest
 import yaml
 from ray.util import accelerators as in_ray
 
-from coe.cluster.labels import ACCELERATOR_LABEL
 from coe.deploy.manifests.cloud_access import AWS_ACCESS, AWS_IMAGE
 from coe.deploy.manifests.cluster_files import DRIVER, cluster_files
 from coe.errors import InvalidInput
+from coe.gateway.hosting.plan import server_plan
+from coe.gateway.hosting.serve_config import serve_file
 from coe.members.devices.assignment import LEAST_DRIVER
-from coe.project.servers.plan import server_plan
-from coe.project.servers.serve_config import serve_file
-from coe.servers.command import SERVERS_FOLDER
+from coe.members.servers.command import SERVERS_FOLDER
+from coe.serving.cluster.labels import ACCELERATOR_LABEL
 from coe.types import Member, Plan
 from tests.support import server_plan_case
 from tests.support.fleet_case import MEMBERS, SETUP, aws_plan, gcp_plan, small_plan, snapshot
@@ -74,7 +74,7 @@ def test_a_t4_is_attached_to_its_n1() -> None:
 
 @pytest.mark.slow
 def test_the_image_is_a_key_of_the_project(tmp_path: Path) -> None:
-    from coe.project.opening import kind_of
+    from coe.opening import kind_of
 
     project = server_plan_case.project(tmp_path, name="shop", service={"machine_image": "ami-0123"})
     kind_of(project).write_cluster_files(tmp_path / "cluster")

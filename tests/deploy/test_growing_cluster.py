@@ -5,11 +5,10 @@ from __future__ import annotations
 import pytest
 from ray.core.generated.autoscaler_pb2 import GetClusterStatusReply
 
-from coe.cluster import node_notes
-from coe.cluster.autoscaler import AutoscalerState, parse_cluster_status
-from coe.cluster.labels import ACCELERATOR_LABEL, NODE_TYPE_LABEL, node_labels
-from coe.cluster.nodes import HEAD, Matching, Node
-from coe.deploy import pending_replicas, service
+from coe.serving.cluster import node_notes, pending_replicas, service
+from coe.serving.cluster.autoscaler import AutoscalerState, parse_cluster_status
+from coe.serving.cluster.labels import ACCELERATOR_LABEL, NODE_TYPE_LABEL, node_labels
+from coe.serving.cluster.nodes import HEAD, Matching, Node
 from coe.types import Scaling
 from tests.support.fleet_case import aws_plan
 

@@ -9,7 +9,7 @@ import huggingface_hub
 import pytest
 import yaml
 
-from coe.deploy.hub_token import TOKEN_THERE, HubToken, needed_token
+from coe.serving.cluster.hub_token import TOKEN_THERE, HubToken, needed_token
 from tests.support import server_plan_case
 
 TOKEN = "hf_not_a_real_token"
@@ -50,7 +50,7 @@ def test_a_token_that_is_only_in_the_environment_mounts_no_missing_file(tmp_path
 
 @pytest.mark.slow
 def test_the_launcher_mounts_the_file_where_the_nodes_read_it(tmp_path, token_file):
-    from coe.project.opening import kind_of
+    from coe.opening import kind_of
 
     token_file.write_text(TOKEN)
     folder = tmp_path / "project"

@@ -7,8 +7,8 @@ from pathlib import Path
 
 import pytest
 
-from coe.deploy.ignore_file import IGNORE, IgnoreFile
 from coe.errors import InvalidInput
+from coe.serving.cluster.ignore_file import IGNORE, IgnoreFile
 
 FILES = [
     f"{folder}{name}"

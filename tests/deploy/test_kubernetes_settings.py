@@ -11,7 +11,6 @@ import pytest
 import yaml
 from pydantic import ValidationError
 
-from coe.cluster.ports import REPLICA_PORTS_ENV, listed_ports
 from coe.deploy import hub_weights
 from coe.deploy.build import serve_config
 from coe.deploy.hub_weights import HUB_MODELS, REQUIRE_ENV
@@ -19,6 +18,7 @@ from coe.deploy.manifests.cluster_files import cluster_files
 from coe.deploy.manifests.kuberay import check_ray_service
 from coe.deploy.manifests.node_selection import NODE_GROUP_LABEL
 from coe.errors import InvalidInput, Unavailable
+from coe.members.servers.ports import REPLICA_PORTS_ENV, listed_ports
 from coe.types import Access, LedgerLimits, Member
 from coe.types.kubernetes import KubernetesSettings
 from tests.deploy.manifests_case import NEW_CLUSTER, NOTHING, reaction

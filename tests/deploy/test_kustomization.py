@@ -15,7 +15,7 @@ from coe.deploy.manifests.budgets import BUDGET
 from coe.deploy.manifests.cluster_files import cluster_files
 from coe.deploy.manifests.kuberay import check_ray_service, ray_service
 from coe.deploy.manifests.kustomization import KUSTOMIZATION
-from coe.deploy.node_groups import TOKENS_THERE
+from coe.serving.cluster.node_groups import TOKENS_THERE
 from coe.types import Access, Plan
 from tests.support.fleet_case import ROOT, SETUP, aws_plan, gcp_plan
 

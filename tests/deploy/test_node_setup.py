@@ -14,8 +14,8 @@ from coe.deploy.build import serve_config, write_folder
 from coe.deploy.manifests.cluster_files import cluster_files, to_blocks
 from coe.deploy.manifests.launcher import launcher
 from coe.deploy.wheel import WHEEL, write_wheel
+from coe.io.storage.files import to_yaml
 from coe.project.file import ServiceSettings
-from coe.storage.files import to_yaml
 from coe.types import Member
 from tests.support.fleet_case import MEMBERS, SETUP, aws_plan, gcp_plan, small_plan, snapshot
 

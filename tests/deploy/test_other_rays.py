@@ -6,21 +6,20 @@ import pytest
 import yaml
 
 import coe
-from coe.cluster import autoscaler
-from coe.cluster.labels import NODE_TYPE_LABEL
-from coe.cluster.nodes import Node
 from coe.cost.capacity import routers_needed
 from coe.deploy import doctor
 from coe.deploy.build import serve_config
 from coe.deploy.image import PROJECT_URI
 from coe.deploy.manifests.kuberay import ray_service
-from coe.deploy.node_groups import FOLDER
-from coe.deploy.package import publish
 from coe.errors import InvalidInput, Unavailable
 from coe.serve import PlannedArgs
 from coe.serving import cluster_reader
+from coe.serving.cluster import autoscaler, capabilities, private_api, private_controller
+from coe.serving.cluster.labels import NODE_TYPE_LABEL
+from coe.serving.cluster.node_groups import FOLDER
+from coe.serving.cluster.nodes import Node
+from coe.serving.cluster.package import publish
 from coe.types import Access
-from coe.utils import capabilities, private_api, private_controller
 from tests.support.fleet_case import SETUP, aws_plan
 from tests.support.gpu_project import write_gpu_project
 

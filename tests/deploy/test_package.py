@@ -8,10 +8,10 @@ from pathlib import Path
 import pytest
 from ray._private.runtime_env.packaging import unzip_package
 
-from coe.deploy import package
-from coe.deploy.contents import contents
-from coe.deploy.package import left_out, publish, stage
 from coe.errors import InvalidInput, Unavailable
+from coe.serving.cluster import package
+from coe.serving.cluster.contents import contents
+from coe.serving.cluster.package import left_out, publish, stage
 
 
 @pytest.fixture

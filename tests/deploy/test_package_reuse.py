@@ -5,13 +5,13 @@ from pathlib import Path
 
 import pytest
 
-from coe.deploy.applications import built
 from coe.deploy.build import serve_config
 from coe.deploy.image import PROJECT_URI
-from coe.deploy.package import MARKER, add_files
 from coe.deploy.package_reuse import content_digests, package_digests, reuse_packages
 from coe.deploy.rolling_update import replaces_replicas
 from coe.members.checks.self_check import sample_file
+from coe.serving.cluster.applications import built
+from coe.serving.cluster.package import MARKER, add_files
 from tests.support.fleet_case import aws_plan
 
 PLAN = aws_plan()

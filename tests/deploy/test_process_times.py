@@ -4,7 +4,7 @@ import os
 import sys
 from pathlib import Path
 
-from coe.deploy import local_cluster
+from coe.serving.cluster import local_cluster
 from tests.support.skips import needs_linux
 
 

@@ -9,10 +9,10 @@ from pathlib import Path
 
 import pytest
 
-from coe.cluster.labels import SERVE_ENV
-from coe.deploy import local_cluster
-from coe.deploy.local_cluster import private_settings
-from coe.deploy.proxy_files import make_proxy_folder, remove_proxy_folder
+from coe.serving.cluster import local_cluster
+from coe.serving.cluster.labels import SERVE_ENV
+from coe.serving.cluster.local_cluster import private_settings
+from coe.serving.cluster.proxy_files import make_proxy_folder, remove_proxy_folder
 
 NODE_ID = "f" * 56
 

@@ -13,11 +13,11 @@ from types import SimpleNamespace
 import pytest
 import ray
 
-from coe.deploy import local_cluster
-from coe.deploy.connection import _showing, connect, start_here, token_settings
-from coe.deploy.local_cluster import ClusterState, free_port, port_problem, token_of
 from coe.errors import Unavailable
-from coe.utils.private_api import GcsClient, stop_long_polls
+from coe.serving.cluster import local_cluster
+from coe.serving.cluster.connection import _showing, connect, start_here, token_settings
+from coe.serving.cluster.local_cluster import ClusterState, free_port, port_problem, token_of
+from coe.serving.cluster.private_api import GcsClient, stop_long_polls
 
 THEIRS = "b" * 64
 
@@ -94,7 +94,7 @@ def test_no_rejection_is_printed_on_the_way_to_the_right_settings(without_tokens
     """Ray's client logs from C++, so this needs a process with its own standard error."""
     leave_token(home, THEIRS)
     program = (
-        "import sys; from coe.deploy.connection import token_settings\n"
+        "import sys; from coe.serving.cluster.connection import token_settings\n"
         "for address in sys.argv[1:]: print(token_settings(address)['RAY_AUTH_MODE'])"
     )
 

@@ -3,10 +3,10 @@
 import pytest
 from ray._raylet import node_labels_match_selector
 
-from coe.cluster.nodes import Matching, living
 from coe.serving.app import CascadeArgs, application_on
+from coe.serving.cluster.nodes import Matching, living
 from coe.types import PlannedNodes
-from tests.cluster.nodes_case import node
+from tests.serving.cluster.nodes_case import node
 from tests.support import factories, report_case
 
 GPUS = {"t4-1": "T4", "t4-2": "T4", "l4-1": "L4", "a100-1": "A100", "a100-2": "A100", "a100-3": "A100"}

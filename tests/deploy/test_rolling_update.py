@@ -16,24 +16,23 @@ import coe
 from benchmarks.service.updates.model import UNITS, RayModel, UpdateHangs
 from benchmarks.service.updates.outcomes import simulate
 from benchmarks.service.updates.pairs import drawn_pair
-from coe.cluster import versions
-from coe.cluster.autoscaler import AutoscalerState
-from coe.cluster.labels import NODE_TYPE_LABEL
-from coe.cluster.nodes import HEAD, Node
 from coe.deploy import step_watch
-from coe.deploy.applications import built
 from coe.deploy.build import serve_config
 from coe.deploy.manifests.kuberay import ray_service
-from coe.deploy.node_groups import ClusterSetup
 from coe.deploy.rolling_update import has_surge, replaces_replicas, without_room
 from coe.deploy.room import Room
 from coe.errors import Unavailable
 from coe.gateway.config import GatewayConfig, serve_entry
-from coe.project.gateway.config import gateway_config
+from coe.gateway.project.config import gateway_config
+from coe.serving.cluster import capabilities, versions
+from coe.serving.cluster.applications import built
+from coe.serving.cluster.autoscaler import AutoscalerState
+from coe.serving.cluster.labels import NODE_TYPE_LABEL
+from coe.serving.cluster.node_groups import ClusterSetup
+from coe.serving.cluster.nodes import HEAD, Node
+from coe.serving.cluster.private_api import autoscaling_config
 from coe.serving.scaling_policy import ROUTER
 from coe.types import Access, Plan, Scaling
-from coe.utils import capabilities
-from coe.utils.private_api import autoscaling_config
 from tests.project.gateway_case import project
 from tests.support.fleet_case import aws_plan
 

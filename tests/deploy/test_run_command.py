@@ -7,12 +7,12 @@ from itertools import islice
 import pytest
 import watchfiles
 
-from coe.deploy.applications import Served
 from coe.deploy.blueprint import Blueprint
 from coe.deploy.http_proxy import HttpProxy
 from coe.deploy.run_command import ForegroundApplication, RunCommand, mount_for_command
 from coe.errors import InvalidInput, Unavailable
 from coe.serving.app import CascadeArgs
+from coe.serving.cluster.applications import Served
 from coe.types import Access
 from tests.support.fleet_case import aws_plan
 

@@ -5,10 +5,10 @@ from __future__ import annotations
 import pytest
 import ray
 
-from coe.cluster.labels import ACCELERATOR_LABEL, NODE_TYPE_LABEL
-from coe.cluster.nodes import NODE_ID_LABEL
-from coe.deploy import scoring_actors
 from coe.errors import Unavailable
+from coe.scoring import actors as scoring_actors
+from coe.serving.cluster.labels import ACCELERATOR_LABEL, NODE_TYPE_LABEL
+from coe.serving.cluster.nodes import NODE_ID_LABEL
 from tests.support.fleet_case import snapshot
 
 T4 = snapshot("g4dn.xlarge")

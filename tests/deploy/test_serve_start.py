@@ -4,9 +4,9 @@ from __future__ import annotations
 
 import pytest
 
-from coe.deploy import applications
-from coe.deploy.applications import start_serve
 from coe.deploy.build import serve_config
+from coe.serving.cluster import applications
+from coe.serving.cluster.applications import start_serve
 from tests.support.fleet_case import aws_plan
 
 

@@ -12,9 +12,9 @@ from coe.cascade.audit_forecast import disagreement_bound
 from coe.cascade.evaluate import route
 from coe.deploy.build import serve_config
 from coe.errors import InvalidInput
+from coe.io.storage import files
 from coe.router.audits import with_alert_threshold
 from coe.serving.app import CascadeArgs
-from coe.storage import files
 from coe.types import Audits, LedgerLimits, Tracing
 from tests.support import factories
 from tests.support.plan_case import planned

@@ -7,9 +7,9 @@ from pathlib import Path
 
 import pytest
 
-from coe.deploy import local_cluster
-from coe.deploy.local_cluster import ATTEMPTS, LOGS
 from coe.errors import Unavailable
+from coe.serving.cluster import local_cluster
+from coe.serving.cluster.local_cluster import ATTEMPTS, LOGS
 from coe.types import Fleet, FleetNode
 from tests.support import factories
 

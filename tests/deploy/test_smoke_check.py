@@ -8,8 +8,8 @@ from unittest import mock
 import pytest
 
 from benchmarks.service.disturbances.virtual import with_workload
-from coe.deploy import smoke_check
-from coe.deploy.smoke_check import exception_in
+from coe.serving.cluster import smoke_check
+from coe.serving.cluster.smoke_check import exception_in
 from tests.serving.test_hosted import planned
 
 TRACEBACK = """\x1b[36mray::ServeReplica:shop:small@here.handle_request()\x1b[39m (pid=77, ip=127.0.0.1)

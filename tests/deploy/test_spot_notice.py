@@ -6,7 +6,7 @@ import time
 
 import pytest
 
-from coe.cluster.spot_notice import READERS, wait_for_notice
+from coe.serving.cluster.spot_notice import READERS, wait_for_notice
 from tests.support.metadata_mock import metadata_mock
 
 

@@ -9,8 +9,8 @@ from dataclasses import replace
 import pytest
 from ray.scripts.scripts import start
 
-from coe.cluster.labels import SERVE_ENV
 from coe.deploy.manifests.systemd import head_unit, worker_unit
+from coe.serving.cluster.labels import SERVE_ENV
 from tests.support.fleet_case import SETUP, aws_plan
 
 PLAN = aws_plan()

@@ -5,9 +5,9 @@ from unittest import mock
 import pytest
 
 import coe
-from coe.cluster.autoscaler import AutoscalerState, GroupState
-from coe.deploy import trial_node
-from coe.deploy.trial_node import failed_group
+from coe.serving.cluster import trial_node
+from coe.serving.cluster.autoscaler import AutoscalerState, GroupState
+from coe.serving.cluster.trial_node import failed_group
 
 pytestmark = pytest.mark.slow
 

@@ -4,7 +4,7 @@ from __future__ import annotations
 
 import pytest
 
-from coe.cluster.labels import NODE_TYPE_LABEL
+from coe.serving.cluster.labels import NODE_TYPE_LABEL
 from tests.serving.autoscaler_case import L4, T4, wait_for, write_project
 from tests.support.autoscaling_cluster import autoscaling_cluster, node_group
 
@@ -12,7 +12,7 @@ pytestmark = [pytest.mark.serving, pytest.mark.long]
 
 KILLED = f"""
 import os, signal, coe
-from coe.deploy.trial_node import rented_node
+from coe.serving.cluster.trial_node import rented_node
 
 with rented_node(os.environ["RAY_ADDRESS"], coe.machines(["aws/{L4}"]).offer("{L4}")):
     os.kill(os.getpid(), signal.SIGKILL)

@@ -6,8 +6,8 @@ from pathlib import Path
 
 import pytest
 
-from coe.deploy.contents import contents
-from coe.deploy.ignore_file import IGNORE
+from coe.serving.cluster.contents import contents
+from coe.serving.cluster.ignore_file import IGNORE
 
 
 @pytest.fixture

@@ -6,8 +6,8 @@ from collections.abc import Iterator
 
 import pytest
 
-from coe.deploy import service
 from coe.errors import Unavailable
+from coe.serving.cluster import service
 
 URL = "http://127.0.0.1:8000"
 

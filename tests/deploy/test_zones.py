@@ -6,7 +6,7 @@ import pytest
 
 from coe.cost.network import zone_advice
 from coe.deploy.manifests.kuberay import ray_service
-from coe.project.classifiers.check.bottlenecks import zone_warnings
+from coe.project.check.bottlenecks import zone_warnings
 from coe.types.kubernetes import KubernetesSettings
 from coe.types.workloads import Payload
 from tests.support.fleet_case import SETUP, aws_plan, shared_router_plan, snapshot

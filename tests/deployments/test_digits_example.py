@@ -12,10 +12,10 @@ import pytest
 
 import coe
 from benchmarks.diagram.overview import overview
-from coe.deploy.local_cluster import ClusterState, NodeProcess
-from coe.project.classifiers.serve.up import _planned_nodes
-from coe.project.rollout import _lacks
-from coe.report.views.summary_text import summary_lines
+from coe.deploy.services.rollout import _lacks
+from coe.deploy.up.up import _planned_nodes
+from coe.ledger.report.views.summary_text import summary_lines
+from coe.serving.cluster.local_cluster import ClusterState, NodeProcess
 from docs import front_page
 from docs.examples import is_current
 

@@ -19,9 +19,9 @@ import yaml
 
 from benchmarks.datasets.banking77 import BANKING77
 from benchmarks.datasets.download import GITHUB
+from coe.api import Project
 from coe.gateway.gateway import Gateway
-from coe.project.gateway.config import gateway_config
-from coe.project.project import Project
+from coe.gateway.project.config import gateway_config
 from coe.project.starter import write_starter
 from tests.gateway.provider_case import running
 from tests.members.hub_case import downloaded

@@ -19,7 +19,7 @@ from sklearn.linear_model import LogisticRegression
 from sklearn.svm import SVC
 
 import coe
-from coe.deploy.local_cluster import free_port
+from coe.serving.cluster.local_cluster import free_port
 from tests.support.stock_cluster import BUSY_MACHINE, HTTP_OPTIONS, stock_cluster
 
 pytestmark = pytest.mark.serving
@@ -28,7 +28,7 @@ EXAMPLE = Path(__file__).parents[2] / "deployments/own-ingress"
 DRIVER = """
 import shutil, ray, coe
 from ray import serve
-from coe.deploy.connection import start_here
+from coe.serving.cluster.connection import start_here
 
 @serve.deployment
 class Caller:

@@ -16,10 +16,10 @@ from typing import Any
 
 import numpy as np
 
-from coe.deploy import local_cluster
-from coe.deploy.connection import connect
-from coe.deploy.local_cluster import ClusterState
-from coe.storage import files
+from coe.io.storage import files
+from coe.serving.cluster import local_cluster
+from coe.serving.cluster.connection import connect
+from coe.serving.cluster.local_cluster import ClusterState
 from coe.types import (
     BatchTiming,
     Cascade,
@@ -111,7 +111,7 @@ def running(setting: Setting, rate: float) -> Iterator[World]:
     from ray.serve.schema import ServeDeploySchema
 
     from coe.deploy.build import APPLICATION, serve_config
-    from coe.deploy.service import wait_until_ready
+    from coe.serving.cluster.service import wait_until_ready
 
     with tempfile.TemporaryDirectory(prefix="coe-chaos-") as name, ExitStack() as stack:
         folder, port = Path(name), local_cluster.free_port()

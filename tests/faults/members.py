@@ -11,7 +11,7 @@ from pathlib import Path
 
 import numpy as np
 
-from coe.storage.files import read_predictions
+from coe.io.storage.files import read_predictions
 
 SLOW_S = 0.15
 HANG_S = 30.0

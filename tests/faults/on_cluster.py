@@ -15,8 +15,8 @@ from pathlib import Path
 
 import pytest
 
-from coe.cluster.labels import SERVE_ENV
-from coe.deploy import local_cluster
+from coe.serving.cluster import local_cluster
+from coe.serving.cluster.labels import SERVE_ENV
 from coe.types import Plan
 from tests.faults.client import RATE_PER_S, Outcome, Served, inject, warm_up
 from tests.faults.cluster import DELAY_S, DOUBLE, LAST, LINKED, MEMBERS, ROOMY, SINGLE, World, running

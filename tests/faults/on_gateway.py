@@ -28,11 +28,11 @@ import pytest
 from openai import OpenAI
 
 from benchmarks.gateway.gateway_speed import running
-from coe.deploy.local_cluster import free_port
 from coe.gateway.accounting.retention import states_in
 from coe.gateway.config import GatewayConfig, read_config
 from coe.gateway.routes.state import RouteState
-from coe.web.http_client import ConnectionLost, HttpConnectionPool
+from coe.io.web.http_client import ConnectionLost, HttpConnectionPool
+from coe.serving.cluster.local_cluster import free_port
 from tests.gateway.gateway_case import ANSWERS, SUM, config, ledger
 from tests.gateway.provider_case import Provider
 from tests.gateway.provider_case import running as in_thread

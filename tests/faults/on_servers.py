@@ -27,15 +27,15 @@ from openai import OpenAI
 
 import coe
 from coe.cost import machines
-from coe.deploy import local_cluster, service
-from coe.deploy.connection import connected
 from coe.deploy.server_status import ServerWatch
 from coe.errors import Unavailable
-from coe.project.gateway import bills as gateway_bills
-from coe.project.gateway.bench import made_up
-from coe.project.gateway.deployment import HEAD_HERE
-from coe.servers.status import ServerStatus
-from coe.storage import files
+from coe.gateway.project import bills as gateway_bills
+from coe.gateway.project.bench import made_up
+from coe.gateway.project.deployment import HEAD_HERE
+from coe.io.storage import files
+from coe.members.servers.status import ServerStatus
+from coe.serving.cluster import local_cluster, service
+from coe.serving.cluster.connection import connected
 from coe.types import Fleet, FleetNode
 
 pytestmark = pytest.mark.serving

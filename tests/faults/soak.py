@@ -25,12 +25,12 @@ import numpy as np
 import pytest
 
 from benchmarks.service.serving import NUMBERS, PAYLOAD, fleet, plan_of, requests_of
-from coe.cluster.labels import SERVE_ENV
-from coe.deploy import local_cluster
-from coe.deploy.connection import connect
+from coe.io.web.load import Load, open_loop
 from coe.ledger import LedgerLimits, read_ledger
+from coe.serving.cluster import local_cluster
+from coe.serving.cluster.connection import connect
+from coe.serving.cluster.labels import SERVE_ENV
 from coe.types.records import Answer
-from coe.web.load import Load, open_loop
 from tests.faults.resources import KINDS, Sample, Watcher, second_half, slope_of
 
 pytestmark = pytest.mark.serving

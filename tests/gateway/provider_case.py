@@ -10,7 +10,7 @@ from contextlib import contextmanager
 from dataclasses import dataclass, field
 from typing import Any
 
-from coe.llm.streams import as_stream
+from coe.io.llm.streams import as_stream
 from tests.support.threaded_server import listening
 
 App = Callable[[Any, Any, Any], Awaitable[None]]

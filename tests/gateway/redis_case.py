@@ -13,7 +13,7 @@ from pathlib import Path
 
 import pytest
 
-from coe.deploy.local_cluster import free_port
+from coe.serving.cluster.local_cluster import free_port
 from tests.support.tiers import require_marker
 
 SERVER = shutil.which("redis-server") or shutil.which("valkey-server")

@@ -12,9 +12,9 @@ import pytest
 
 from coe.gateway.config import read_config
 from coe.gateway.gateway import Gateway
-from coe.storage import files
+from coe.io.storage import files
+from coe.io.web.tokens import new_token, token_entry
 from coe.types import BearerToken, BearerTokens
-from coe.web.tokens import new_token, token_entry
 from tests.gateway.gateway_case import ANSWERS, CHEAP, DEAR, SUM, wait_until
 from tests.gateway.provider_case import Provider, Received, running
 

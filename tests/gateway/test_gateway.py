@@ -25,10 +25,10 @@ from coe.gateway.config import read_config
 from coe.gateway.gateway import Gateway
 from coe.gateway.judges import Pair, judge_for
 from coe.gateway.routes.report import routes_report
-from coe.llm.streams import as_stream
-from coe.storage import files
+from coe.io.llm.streams import as_stream
+from coe.io.storage import files
+from coe.io.web.tokens import new_token, token_entry
 from coe.types import Access, BearerTokens
-from coe.web.tokens import new_token, token_entry
 from tests.gateway.gateway_case import (
     ANSWERS,
     CHEAP_USD,

@@ -17,7 +17,7 @@ from coe.gateway.config import read_config
 from coe.gateway.gateway import Gateway
 from coe.gateway.route_handler import STORED_ELSEWHERE
 from coe.gateway.routes.forwarded import forwarded
-from coe.web.tokens import new_token, token_entry
+from coe.io.web.tokens import new_token, token_entry
 from tests.gateway.anthropic_case import ASK, CLAUDE, TOOL, calling
 from tests.gateway.gateway_case import CACHING, CHEAP, Case, behind, config, served, wait_until
 from tests.gateway.provider_case import Provider, running

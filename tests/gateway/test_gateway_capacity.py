@@ -11,9 +11,9 @@ import httpx
 import pytest
 
 from benchmarks.gateway.gateway_speed import running
-from coe.deploy.local_cluster import free_port
 from coe.gateway.capacity import Capacity
 from coe.gateway.config import read_config
+from coe.serving.cluster.local_cluster import free_port
 from tests.gateway.process_case import wait_until, write
 from tests.support.skips import needs_linux
 

@@ -18,9 +18,9 @@ import openai
 import pytest
 from openai import OpenAI
 
-from coe.deploy.local_cluster import free_port
 from coe.gateway.accounting.retention import states_in
 from coe.gateway.process import BROKEN_S
+from coe.serving.cluster.local_cluster import free_port
 from tests.gateway.gateway_case import ledger, wait_until
 from tests.gateway.provider_case import Provider, running
 from tests.gateway.redis_case import redis

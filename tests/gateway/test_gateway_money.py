@@ -8,7 +8,7 @@ from pathlib import Path
 import httpx
 import pytest
 
-from coe.web.tokens import token_entry
+from coe.io.web.tokens import token_entry
 from tests.gateway.gateway_case import SUM, ledger, wait_until
 from tests.gateway.tenants_case import OPERATORS, STRANGERS, Tenants, tenants, write
 

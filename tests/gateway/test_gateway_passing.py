@@ -17,9 +17,9 @@ from ray.serve._private.http_util import RequestIdMiddleware
 from coe.gateway.access.clients import ClientList
 from coe.gateway.config import read_config
 from coe.gateway.gateway import Gateway
+from coe.serving.http.serve_bypass import ServeBypass
 from coe.types import Access
 from coe.types.records import BatchRun
-from coe.web.serve_bypass import ServeBypass
 from tests.gateway.gateway_case import Case, abandon_request, config, ledger, served, wait_until
 from tests.gateway.provider_case import Provider
 from tests.gateway.provider_case import running as running_app

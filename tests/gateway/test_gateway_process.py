@@ -16,7 +16,7 @@ import pytest
 from openai import OpenAI
 
 from coe.cli.main import LEFT_OUT, run
-from coe.deploy.local_cluster import free_port
+from coe.serving.cluster.local_cluster import free_port
 from tests.gateway.process_case import wait_until, write
 from tests.gateway.provider_case import Provider, running
 

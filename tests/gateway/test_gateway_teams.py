@@ -15,8 +15,8 @@ from openai import OpenAI, PermissionDeniedError
 
 from coe.gateway.config import read_config
 from coe.gateway.gateway import Gateway
+from coe.io.web.tokens import new_token, token_entry
 from coe.types import Access
-from coe.web.tokens import new_token, token_entry
 from tests.gateway.gateway_case import SUM, config
 from tests.gateway.provider_case import body_of, respond, running
 from tests.gateway.tenants_case import Tenants, tenants, write

@@ -14,8 +14,8 @@ import tritonclient.grpc as triton
 from tritonclient.utils import InferenceServerException
 
 from coe.gateway.replication.spending import SharedSpending
+from coe.io.web.limits import CLIENTS_KEPT, ClientLimits, OverLimit
 from coe.types import Access
-from coe.web.limits import CLIENTS_KEPT, ClientLimits, OverLimit
 from tests.gateway.gateway_case import DEAR_USD, SUM, abandon_request, wait_until
 from tests.gateway.tenants_case import STRANGERS, tenants
 from tests.serving import grpc_case, web_case

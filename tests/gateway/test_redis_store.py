@@ -8,11 +8,11 @@ from pathlib import Path
 import pytest
 from redis import Redis
 
-from coe.deploy.local_cluster import free_port
 from coe.errors import InvalidInput, Unavailable
 from coe.gateway.config import GatewayConfig
 from coe.gateway.replication.store import store_of
-from coe.storage import files
+from coe.io.storage import files
+from coe.serving.cluster.local_cluster import free_port
 from tests.gateway.redis_case import redis
 
 PASSWORD = "open/s@same:1"

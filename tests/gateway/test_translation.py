@@ -15,9 +15,9 @@ from coe.gateway.protocols.replies import TextWatcher, read_stream, read_whole
 from coe.gateway.protocols.responses import RESPONSES
 from coe.gateway.providers import PROBE_INTERVAL_S, Capability
 from coe.gateway.routes.answers import is_whole
-from coe.llm.base_url import OpenAIAddress
-from coe.llm.bodies import dumps, loads
-from coe.llm.streams import as_stream, events_in
+from coe.io.llm.base_url import OpenAIAddress
+from coe.io.llm.bodies import dumps, loads
+from coe.io.llm.streams import as_stream, events_in
 from tests.gateway.provider_case import completion
 
 ASK: dict[str, Any] = {"model": "m", "max_tokens": 9, "messages": [{"role": "user", "content": "Hi"}]}

@@ -14,8 +14,8 @@ from coe.members.base import Runner
 from coe.members.checks.batch_effects import check_batch_effects
 from coe.members.devices.assignment import CPU
 from coe.members.devices.fitness import RUNS, graph_fitness
+from coe.members.profiling.estimate import gpu_fitness
 from coe.members.shorthand import member_from
-from coe.profiling.estimate import gpu_fitness
 from coe.serving.model_loading import loaded_on
 from coe.types import Member, Pool
 from tests.gpu.gpu_case import graph, project

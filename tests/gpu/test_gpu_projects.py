@@ -15,17 +15,17 @@ from torch.utils.flop_counter import FlopCounterMode
 import coe
 from coe.cost.gpu_time import Work
 from coe.errors import InvalidInput, Unavailable
+from coe.io.storage import files
 from coe.members.base import BatchReply
 from coe.members.devices import onnx_work, torch_work
 from coe.members.devices.assignment import CPU, placed_on
 from coe.members.devices.float16_on_cpu import evaluation_mode
+from coe.members.profiling import estimate, stopwatch
+from coe.members.profiling.importers import import_profiles
+from coe.members.profiling.importers.options import ProfileOptions
 from coe.members.runners.torch_runner import TorchRunner
-from coe.profiling import estimate, stopwatch
-from coe.profiling.importers import import_profiles
-from coe.profiling.importers.options import ProfileOptions
-from coe.project.classifiers.stages import timings
-from coe.project.opening import kind_of
-from coe.storage import files
+from coe.opening import kind_of
+from coe.project.stages import timings
 from coe.types import Profiles
 from tests.gpu.gpu_case import project
 
@@ -124,7 +124,7 @@ def test_a_failed_model_does_not_lose_the_timings_of_the_others(tmp_path, monkey
         skip(pool.member("other"), offer, Unavailable("no CUDA provider"))
         return Profiles(profiles=tuple(timed))
 
-    monkeypatch.setattr("coe.deploy.profile.profile_members", profile_members)
+    monkeypatch.setattr("coe.serving.cluster.profile.profile_members", profile_members)
     stage = kind_of(opened).results.stages.timings
     assert stage.measure_type("127.0.0.1:1", offer) == timed
 
@@ -217,7 +217,7 @@ def test_measuring_reports_changed_decisions_and_keeps_no_simulated_times(
         repeated(profile, BatchReply(np.eye(2, dtype=np.float32)[answers.astype(int)], answers=answers.astype(int)))
         return Profiles(profiles=(profile,))
 
-    monkeypatch.setattr("coe.deploy.profile.profile_members", on_the_cluster)
+    monkeypatch.setattr("coe.serving.cluster.profile.profile_members", on_the_cluster)
     assert opened.measure("cluster").find("net", "T4").origin == ("measured" if timed_on is None else "estimated")
     assert "With net on T4, 3 of " in " ".join(str(opened.check()).split())
 

@@ -18,10 +18,9 @@ import numpy as np
 import pytest
 import torch
 
-from coe.data import images
 from coe.deploy import gpu_check
-from coe.deploy.profile import _Measurement, measured_on
 from coe.errors import Unavailable
+from coe.io.data import images
 from coe.members.devices.assignment import CPU, Device, placed_on
 from coe.members.hub import checkpoint
 from coe.members.hub.texts import Texts
@@ -29,6 +28,7 @@ from coe.members.images.options import with_fast_preprocessing
 from coe.members.shorthand import member_from
 from coe.router.queries import DeviceLost
 from coe.serving.batch_executor import BatchExecutor
+from coe.serving.cluster.profile import _Measurement, measured_on
 from coe.serving.model_loading import loaded, loaded_on
 from coe.serving.replica_server import ReplicaServer
 from coe.serving.transport import ReplicaClosing, ReplicaConnection
@@ -280,7 +280,7 @@ def test_larger_batches_are_measured_while_they_gain_and_fit(tmp_path: Path, mon
         work = _Measurement(pool, tmp_path, (1, 2), 3, 0.01, "2026-12-01", ITEMS, tries_larger=True)
         return measured_on(device, pool.members[0], work, tmp_path).timings[-1].batch_size
 
-    monkeypatch.setattr("coe.deploy.profile.measure", launch_bound_up_to_16)
+    monkeypatch.setattr("coe.serving.cluster.profile.measure", launch_bound_up_to_16)
 
     assert largest("Sign", WHOLE) == 32
     assert largest("Wide", SMALL) < 32

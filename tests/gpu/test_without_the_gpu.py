@@ -14,10 +14,10 @@ import torch
 
 from coe.cost.machines import offers
 from coe.deploy import doctor, gpu_check
-from coe.deploy.profile import _Measurement, measured_on
 from coe.errors import Unavailable
 from coe.members.devices import onnx_session
 from coe.members.devices.assignment import CPU, Device, placed_on
+from coe.serving.cluster.profile import _Measurement, measured_on
 from coe.serving.model_loading import device_of, loaded
 from coe.types import Member
 from tests.gpu.gpu_case import ITEMS, placement, pool_of

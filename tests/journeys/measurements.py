@@ -11,12 +11,12 @@ from functools import partial
 from itertools import count
 from unittest import mock
 
-from coe.profiling.estimate import core_times
-from coe.profiling.hosted import profile_hosted
-from coe.profiling.stopwatch import CallTime
-from coe.project.classifiers.scoring import pilot
-from coe.project.classifiers.scoring.backends import Backends
-from coe.project.classifiers.stages import timings
+from coe.members.profiling.estimate import core_times
+from coe.members.profiling.hosted import profile_hosted
+from coe.members.profiling.stopwatch import CallTime
+from coe.project.stages import timings
+from coe.scoring.jobs import pilot
+from coe.scoring.jobs.backends import Backends
 
 HOSTED_LATENCY_S = 0.125
 LARGE_ROW_S = 0.01

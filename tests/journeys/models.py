@@ -21,8 +21,8 @@ from sklearn.pipeline import Pipeline, make_pipeline
 from sklearn.preprocessing import OneHotEncoder, StandardScaler
 
 import coe
-from coe.storage.files import write_predictions
-from coe.students.logistic import logistic_regression
+from coe.io.storage.files import write_predictions
+from coe.members.students.logistic import logistic_regression
 from tests.journeys.rows import CITIES, LABELS, NUMBERS, TRAINING, WORDS, Rows
 
 TRAINING_ROWS = {"small": slice(0, 45), "other": slice(45, 90), "large": TRAINING}

@@ -17,7 +17,7 @@ import pytest
 import yaml
 
 import coe
-from coe.report import formatting
+from coe.cost import formatting
 from tests.journeys.commands import Result, attempt, run, run_refused
 from tests.journeys.projects import PEAK_PER_S, JourneyProject
 from tests.journeys.rows import HELD_OUT, UNSEEN

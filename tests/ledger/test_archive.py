@@ -14,8 +14,8 @@ from pydantic import ValidationError
 
 import coe
 from coe.ledger import Ledger, LedgerLimits, archive, archiving
+from coe.ledger.report.summarise import summarise
 from coe.ledger.retention import expired
-from coe.report.summarise import summarise
 from tests.support.ledger_case import PLAN, START_S, traffic, write
 
 

@@ -21,9 +21,9 @@ from hypothesis import strategies as st
 from coe.errors import InvalidInput
 from coe.ledger import Ledger, LedgerLimits, LedgerReader, encoded, read_ledger
 from coe.ledger.lines import all_encoded
+from coe.ledger.report.summarise import Report, gather, summarise, summarised
+from coe.ledger.report.sums.ledger_totals import LedgerTotals
 from coe.ledger.sums_file import read_sums
-from coe.report.summarise import Report, gather, summarise, summarised
-from coe.report.sums.ledger_totals import LedgerTotals
 from coe.types.records import Answer, NodeSpan, Record
 from tests.support import report_case as case
 from tests.support.ledger_case import PLAN, START_S, traffic, write

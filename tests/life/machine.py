@@ -18,10 +18,10 @@ import coe
 from coe.cli.main import INTERRUPTED
 from coe.errors import CannotCertify, InvalidInput, Stale
 from coe.members.code import check_unchanged
-from coe.project.classifiers.stages import cascades
 from coe.project.draft import DraftCache
 from coe.project.history import read_history
 from coe.project.layout import ENTRIES, entry_of
+from coe.project.stages import cascades
 from coe.types.billing import DAY_S
 from tests.journeys.commands import Result, run
 from tests.journeys.commands import attempt as try_command

@@ -21,7 +21,7 @@ from hypothesis import strategies as st
 from hypothesis.stateful import RuleBasedStateMachine, initialize, rule
 
 import coe
-from coe.project import on_cluster
+from coe.deploy.services import on_cluster
 from tests.journeys.commands import Result
 from tests.life.world import World, read_settings, write_project
 from tests.project.stand_in_cluster import ADDRESS

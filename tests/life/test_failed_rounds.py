@@ -8,10 +8,10 @@ import pytest
 import yaml
 
 import coe
-from coe.project.classifiers.live.data_key import with_data
-from coe.students.ngrams import Ngrams
-from coe.students.recipe import UnsuitableModel
-from coe.students.sentence_encoder import SentenceEncoder
+from coe.deploy.retraining.data_key import with_data
+from coe.members.students.ngrams import Ngrams
+from coe.members.students.recipe import UnsuitableModel
+from coe.members.students.sentence_encoder import SentenceEncoder
 from tests.life.machine import ROUND
 from tests.life.test_readers import full_disk
 from tests.life.world import edit_settings, read_settings

@@ -5,8 +5,8 @@ from unittest import mock
 import pytest
 
 import coe
+from coe.deploy.retraining import retraining
 from coe.project import lock
-from coe.project.classifiers.live import retraining
 from coe.project.retention import PrivateRows
 from tests.life.machine import ROUND, Life, explore
 from tests.life.world import before_each_write, replace_tree

@@ -28,22 +28,22 @@ import pytest
 import yaml
 
 from coe.deploy import head_folder
+from coe.deploy.retraining import recertify
+from coe.deploy.services import on_cluster, service_record
+from coe.deploy.up import bench
+from coe.io.storage import parsing
 from coe.ledger import input_sample
 from coe.ledger.answered_sample import SETTLING_S
 from coe.ledger.input_sample import read_sample_files
 from coe.members.base import make_runner
-from coe.project import lock, on_cluster, services
-from coe.project.classifiers import service_record
-from coe.project.classifiers.live import recertify
-from coe.project.classifiers.serve import bench
+from coe.placement.simulator.virtual_clock import VirtualLoop
+from coe.project import lock, services
 from coe.project.served_plan import last_served
 from coe.router.queries import LoadTestItems, MemberReply
 from coe.serving.active_plan import ActivePlan
 from coe.serving.app import CascadeArgs
 from coe.serving.router_config import RouterSettings
 from coe.serving.surroundings import ModelAccess
-from coe.simulator.virtual_clock import VirtualLoop
-from coe.storage import parsing
 from coe.types.billing import DAY_S
 from coe.types.records import Answer, Bench, BenchAnswer
 from tests.journeys.commands import Result, attempt, run

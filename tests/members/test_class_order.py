@@ -11,11 +11,11 @@ import skops.io
 import yaml
 
 import coe
-from coe.data.dataset import DataSet
 from coe.errors import InvalidInput
+from coe.io.data.dataset import DataSet
 from coe.members.checks.class_order import refuse_other_order
 from coe.members.shorthand import member_from
-from coe.students.logistic import logistic_regression
+from coe.members.students.logistic import logistic_regression
 from coe.types import Member, Pool
 
 RNG = np.random.default_rng(0)

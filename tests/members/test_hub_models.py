@@ -17,14 +17,14 @@ pytest.importorskip("transformers", reason="needs pip install '.[transformers]'"
 import torch
 import transformers
 
-from coe.data import images
 from coe.errors import InvalidInput
+from coe.io.data import images
 from coe.members.code import fingerprint
 from coe.members.hub import engines
 from coe.members.hub.lengths import groups
 from coe.members.own_classes import own_classes
 from coe.members.shorthand import member_from
-from coe.students.logistic import logistic_regression
+from coe.members.students.logistic import logistic_regression
 from coe.types import Pool
 from tests.members.hub_case import (
     close,

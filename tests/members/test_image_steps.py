@@ -8,8 +8,8 @@ import torch
 import transformers
 from PIL import Image, ImageOps
 
-from coe.data import images
 from coe.errors import InvalidInput
+from coe.io.data import images
 from coe.members.hub import engines
 from coe.members.hub.image_processor import ImageProcessor
 from coe.members.preprocessing import apply_steps

@@ -10,13 +10,13 @@ import pytest
 import yaml
 
 import coe
+from coe.deploy.up.serve_config import write_cluster_files
+from coe.io.storage import files
 from coe.members.hub.quantization import missing_package_warning
 from coe.members.hub.replies import ReplySample, find_mention
 from coe.members.hub.reply_check import _remedy
 from coe.members.hub.source import Source
 from coe.members.runners.transformers_runner import TransformersRunner
-from coe.project.classifiers.serve.serve_config import write_cluster_files
-from coe.storage import files
 from tests.members.reply_case import HARM, TURNS, count_wrong, open_project, runner_of, save_random, teach, texts
 
 pytestmark = pytest.mark.slow

@@ -15,9 +15,9 @@ from coe.cascade.leakage import check_no_leakage, item_hashes
 from coe.cli.main import run
 from coe.cost.calls import call_costs
 from coe.errors import InvalidInput
+from coe.ledger.report.views.front_plot import front_plot
 from coe.members.recorded import PredictionOptions, import_predictions
 from coe.members.recorded.common import drawn_splits
-from coe.report.views.front_plot import front_plot
 from coe.types import ABSTAINED, MISSING_VOTE, Cascade, Tier
 from coe.types.tables import PredictionTable
 from tests.members.recorded_case import texts

@@ -35,8 +35,7 @@ def test_other_packages_compare_no_names_of_runners():
     sources = {path.relative_to(PACKAGE).as_posix(): path.read_text("utf-8") for path in PACKAGE.rglob("*.py")}
     comparing = {name for name, text in sources.items() if ".runner" in text and comparison.search(text)}
 
-    # This student rewrites each library's own file format.
-    assert {name for name in comparing if not name.startswith("members/")} == {"students/first_trees.py"}
+    assert {name for name in comparing if not name.startswith("members/")} == set()
 
 
 @pytest.mark.parametrize("device", ["gpu", "cpu", "unknown"])

@@ -19,8 +19,8 @@ from coe.members.hub.lengths import groups, padded_passes
 from coe.members.hub.texts import Texts
 from coe.members.hub.tokenizing import TextEncoder
 from coe.members.preprocessing import Step, apply_chains_to_batch
+from coe.members.profiling.steps import time_host
 from coe.members.shorthand import member_from
-from coe.profiling.steps import time_host
 from coe.serving.batch_executor import BatchExecutor
 from coe.serving.pipeline import LoadedModel, ModelWorker, Pipeline, build_pipeline
 from coe.types import Placement, Pool

@@ -17,12 +17,12 @@ import timm
 import transformers
 from PIL import Image
 
-from coe.data import images
+from coe.io.data import images
 from coe.members.base import make_runner
 from coe.members.devices.fitness import RUNS
 from coe.members.hub.image_processor import ImageProcessor
 from coe.members.preprocessing import apply_steps
-from coe.profiling.estimate import gpu_fitness
+from coe.members.profiling.estimate import gpu_fitness
 from coe.types import Member, Pool
 from tests.members.hub_case import close, downloaded, own_cache  # noqa: F401
 from tests.members.tiny_models import NAMES, answers

@@ -11,7 +11,7 @@ import torch
 import transformers
 from PIL import Image
 
-from coe.data import images
+from coe.io.data import images
 from coe.members.base import Checked, make_runner
 from coe.members.shorthand import member_from
 from coe.types import Pool

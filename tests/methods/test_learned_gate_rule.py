@@ -17,8 +17,8 @@ from coe.cascade.decide import decide
 from coe.cascade.evaluate import evaluate
 from coe.cascade.rules import rule
 from coe.errors import InvalidInput, Stale
+from coe.io.storage import files
 from coe.methods.gates import Gate, form, load, read, save, sigmoid
-from coe.storage import files
 from coe.types import MISSING_VOTE, Cascade, Tier
 from coe.types.tables import Outputs
 from tests.support import factories

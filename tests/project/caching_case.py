@@ -7,7 +7,7 @@ from pathlib import Path
 import numpy as np
 
 import coe
-from coe.utils.progress import Activity
+from coe.project.progress import Activity
 
 MODELS = """
 from pathlib import Path

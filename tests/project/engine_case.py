@@ -12,8 +12,8 @@ import pandas as pd
 import yaml
 
 import coe
-from coe.deploy.local_cluster import free_port
-from tests.servers import guard_server
+from coe.serving.cluster.local_cluster import free_port
+from tests.members.servers import guard_server
 
 WORDS = ("the", "a", "film", "card", "late", "very", "not", "plot", "dull", "bright", "this", "is", "of", "my", "order")
 SMALL = """

@@ -9,9 +9,9 @@ from pathlib import Path
 from typing import Any
 
 import coe
+from coe.deploy.services.statement import statement
 from coe.ledger import Ledger, LedgerLimits
-from coe.project.opening import kind_of
-from coe.project.statement import statement
+from coe.opening import kind_of
 from coe.types import Plan
 from coe.types.billing import Statement
 from coe.types.records import Answer, BatchRun, NodeSpan

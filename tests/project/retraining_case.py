@@ -16,12 +16,12 @@ import yaml
 import coe
 from coe.ledger.answered_sample import SETTLING_S
 from coe.members.base import make_runner
+from coe.placement.simulator.virtual_clock import VirtualLoop
 from coe.router.audits import AuditSampler
 from coe.router.queries import MemberReply
 from coe.serving.active_plan import ActivePlan
 from coe.serving.router_config import RouterSettings
 from coe.serving.surroundings import ModelAccess
-from coe.simulator.virtual_clock import VirtualLoop
 
 LOAD_PER_S = 50
 WORDS = 300

@@ -12,7 +12,7 @@ from typing import Any
 import numpy as np
 
 import coe
-from coe.data.records import RecordReader
+from coe.io.data.records import RecordReader
 from coe.members.base import make_runner
 from coe.members.code import fingerprint
 from coe.members.predict import answered

@@ -13,27 +13,16 @@ import click
 
 from coe import serve
 from coe.cli import console
-from coe.cluster import node_notes
-from coe.cluster.nodes import AnyNode
-from coe.deploy import (
-    applications,
-    connection,
-    head_folder,
-    head_node,
-    in_place,
-    reachability,
-    run_command,
-    served_plans,
-    service,
-)
+from coe.deploy import head_folder, head_node, in_place, run_command
 from coe.deploy.blueprint import Blueprint
 from coe.deploy.head_folder import HeadFolder, folder_class
+from coe.deploy.services import rollout, service_record
+from coe.deploy.up import deployment, other_entrances, replanned, up, verification
+from coe.deploy.up.target_nodes import Target
 from coe.errors import Unavailable
-from coe.project import rollout
-from coe.project.classifiers import service_record
-from coe.project.classifiers.serve import deployment, other_entrances, replanned, up, verification
-from coe.project.classifiers.serve.target_nodes import Target
-from coe.project.opening import kind_of
+from coe.opening import kind_of
+from coe.serving.cluster import applications, connection, node_notes, reachability, served_plans, service
+from coe.serving.cluster.nodes import AnyNode
 from coe.types import Plan
 
 ADDRESS = "head:6379"

@@ -10,10 +10,10 @@ import pytest
 
 import coe
 from coe.cli.main import run
-from coe.project.classifiers.deployable import deployable
-from coe.project.classifiers.serve.serve_config import project_serve_config
-from coe.project.gateway.access_notes import access_notes
-from coe.project.gateway.config import complete_config
+from coe.deploy.services.deployable import deployable
+from coe.deploy.up.serve_config import project_serve_config
+from coe.gateway.project.access_notes import access_notes
+from coe.gateway.project.config import complete_config
 
 FILE = """\
 models:

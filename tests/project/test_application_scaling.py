@@ -9,15 +9,15 @@ import numpy as np
 import pytest
 
 import coe
+from coe.cost.applications import Application, planned_applications
+from coe.cost.replay import SteppedLoad
+from coe.cost.savings import saving_breakdown
+from coe.deploy.services.statement import statement
+from coe.ledger.report.live.view import live_view
+from coe.ledger.report.sums.running_totals import RunningTotals
 from coe.members.deployment_entry import ReplicaSettings
-from coe.project.classifiers.stages import replica_settings
-from coe.project.opening import kind_of
-from coe.project.statement import statement
-from coe.report.applications import Application, planned_applications
-from coe.report.live.view import live_view
-from coe.report.replay import SteppedLoad
-from coe.report.savings import saving_breakdown
-from coe.report.sums.running_totals import RunningTotals
+from coe.opening import kind_of
+from coe.project.stages import replica_settings
 from coe.router.scaling import ScalingDelay
 from coe.types import Plan, Scaling
 from coe.types.hardware import RunningServers, ServerScaling

@@ -14,20 +14,20 @@ import yaml
 from ray.serve.schema import ServeApplicationSchema
 
 import coe
-from coe.cluster.labels import NODE_TYPE_LABEL
-from coe.cluster.nodes import living
-from coe.deploy import applications, local_cluster, service
-from coe.deploy.local_cluster import ClusterState, NodeProcess
+from coe.deploy.services import rollout
+from coe.deploy.up import deployment, target_nodes, up, verification
 from coe.errors import InvalidInput, Unavailable
-from coe.project import rollout
-from coe.project.classifiers.serve import deployment, target_nodes, up, verification
-from coe.project.gateway import deployment as routes_deployment
+from coe.gateway.hosting.deployment import missing_machines
+from coe.gateway.project import deployment as routes_deployment
+from coe.io.storage import files
+from coe.io.storage.files import to_yaml, write_text
+from coe.opening import kind_of
 from coe.project.layout import STATE
-from coe.project.opening import kind_of
 from coe.project.running import RunningService
-from coe.project.servers.deployment import missing_machines
-from coe.storage import files
-from coe.storage.files import to_yaml, write_text
+from coe.serving.cluster import applications, local_cluster, service
+from coe.serving.cluster.labels import NODE_TYPE_LABEL
+from coe.serving.cluster.local_cluster import ClusterState, NodeProcess
+from coe.serving.cluster.nodes import living
 from coe.utils.release import release_id
 from tests.project.gateway_case import project
 from tests.project.stand_in_cluster import use_head_folder
@@ -313,7 +313,7 @@ def test_failed_deployment_keeps_billing_the_previous_plan(tmp_path: Path, monke
     }
     monkeypatch.setattr(ray, "nodes", lambda: [head])
     monkeypatch.setattr(ray.util, "get_node_ip_address", lambda: "127.0.0.1")
-    monkeypatch.setattr("coe.project.classifiers.serve.target_nodes.connected_nodes", lambda *_: service.living([head]))
+    monkeypatch.setattr("coe.deploy.up.target_nodes.connected_nodes", lambda *_: service.living([head]))
     monkeypatch.setattr(service.Matching, "missing", lambda _: {})
     monkeypatch.setattr(up, "connected", nullcontext)
     use_head_folder(monkeypatch, tmp_path / ".head")

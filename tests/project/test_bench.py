@@ -14,11 +14,11 @@ import pytest
 import yaml
 
 from coe.cli.main import run as run_command
-from coe.data.dataset import DataSet
+from coe.deploy.up.bench import _summary
+from coe.deploy.up.load_test import drive
 from coe.errors import Unavailable
-from coe.project.classifiers.serve.bench import _summary
-from coe.project.classifiers.serve.load_test import drive
-from coe.web.load import open_loop, request_bytes
+from coe.io.data.dataset import DataSet
+from coe.io.web.load import open_loop, request_bytes
 from tests.project.stub_service import Handler, stub
 from tests.support import factories
 
@@ -168,7 +168,7 @@ def test_a_run_ends_after_its_last_answer_however_late_its_load_began(monkeypatc
         time.sleep(0.1)
         return open_loop(*arguments, **options)
 
-    monkeypatch.setattr("coe.project.classifiers.serve.load_test.open_loop", late)
+    monkeypatch.setattr("coe.deploy.up.load_test.open_loop", late)
     with stub() as server:
         bench = drive(server.url, DATA, rate_per_s=1000.0)
     assert bench.started_s <= server.answered_s <= bench.ended_s

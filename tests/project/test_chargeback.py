@@ -2,13 +2,13 @@
 
 import pytest
 
-from coe.report.views.statement import render_statement
+from coe.io.storage import files
+from coe.io.web.access import AccessPolicy
+from coe.io.web.request_context import RequestContext
+from coe.io.web.tokens import token_entry
+from coe.ledger.report.views.statement import render_statement
 from coe.router.queries import Answers, QueryCost
-from coe.storage import files
 from coe.types import Access, BearerTokens
-from coe.web.access import AccessPolicy
-from coe.web.request_context import RequestContext
-from coe.web.tokens import token_entry
 from tests.project.month_case import november, serve, usd
 
 THREE_DAYS = range(72)

@@ -11,7 +11,7 @@ import pytest
 import coe
 from coe.cli.main import run
 from coe.errors import Infeasible
-from coe.project.classifiers.check.plan_text import plan_summary
+from coe.project.check.plan_text import plan_summary
 from tests.project.rare_class_case import MODELS, YAML
 
 

@@ -5,10 +5,10 @@ import re
 import pytest
 
 import coe
-from coe.project.classifiers.keys.unused_keys import unused_key_notes
+from coe.placement.schedule import schedule
 from coe.project.file import read_project
+from coe.project.keys.unused_keys import unused_key_notes
 from coe.project.offers import offer_warnings, offers_of
-from coe.scheduler.schedule import schedule
 from tests.support.invoice_case import request_on
 
 NBSP = "\u00a0"

@@ -14,10 +14,10 @@ import pytest
 from sklearn.linear_model import LinearRegression, LogisticRegression
 
 import coe
-from coe.data.input_tensors import split_tensors
+from coe.io.data.input_tensors import split_tensors
 from coe.members.checks.synthetic_rows import synthetic_rows
-from coe.project.classifiers.label_types import to_labels
-from coe.project.classifiers.objects.examples import collect_examples
+from coe.project.label_types import to_labels
+from coe.project.objects.examples import collect_examples
 from coe.serving.http.predict_api import parsed_items, predict_schema
 from coe.types.pool import InputTensor
 

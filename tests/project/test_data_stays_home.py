@@ -20,14 +20,14 @@ from PIL import Image
 from sklearn.neighbors import KNeighborsClassifier
 
 import coe
-from coe.deploy.local_cluster import free_port
+from coe.deploy.services.deployable import deployable
+from coe.deploy.up.check_samples import sample_files
+from coe.deploy.up.serve_config import file_references, project_serve_config
 from coe.ledger.input_sample import InputSampler
 from coe.project import code_packages
-from coe.project.classifiers.deployable import deployable
-from coe.project.classifiers.scoring.inputs import ScoreOptions, ScoringProject
-from coe.project.classifiers.serve.check_samples import sample_files
-from coe.project.classifiers.serve.serve_config import file_references, project_serve_config
+from coe.scoring.jobs.inputs import ScoreOptions, ScoringProject
 from coe.scoring.source import TableSource
+from coe.serving.cluster.local_cluster import free_port
 from coe.serving.http.protocol import record_schema
 from tests.journeys.commands import attempt, run
 from tests.journeys.measurements import fixed_measurements

@@ -9,10 +9,10 @@ import pytest
 from pydantic import BaseModel
 from pydantic_core import to_jsonable_python
 
-from coe.project.classifiers.deployment_record import settings_digests
+from coe.deploy.services.deployment_record import settings_digests
+from coe.io.storage.parsing import KeyPath
 from coe.project.file import ProjectFile, parse_settings
 from coe.project.written_keys import CONTEXTUAL_KEYS
-from coe.storage.parsing import KeyPath
 
 PROMISE = {"p99": "500 ms", "load": "100/s"}
 PROJECT = {"models": {"small": "models:small", "large": "models:large"}, "data": {"file": "a.csv"}, "promise": PROMISE}

@@ -7,7 +7,7 @@ import yaml
 
 import coe
 from benchmarks.planning.check_time import write_project
-from coe.report.money import monthly
+from coe.cost.money import monthly
 from tests.project.test_defaults import omitted_keys, with_value
 
 pytestmark = pytest.mark.slow

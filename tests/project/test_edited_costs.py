@@ -4,8 +4,8 @@ import pytest
 
 import coe
 from benchmarks.planning.check_time import write_project
-from coe.project.classifiers.keys.cascade_key import cascade_entries
-from coe.scheduler.api import validate_certificates
+from coe.placement.api import validate_certificates
+from coe.project.keys.cascade_key import cascade_entries
 
 pytestmark = pytest.mark.slow
 

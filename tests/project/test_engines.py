@@ -11,20 +11,21 @@ import yaml
 
 import coe
 from coe.cost.model import HOURS_PER_MONTH
+from coe.deploy.up.serve_config import write_cluster_files
+from coe.io.storage import files
+from coe.ledger.report.pricing.baseline import compare
+from coe.ledger.report.pricing.bill import price_usage
+from coe.ledger.report.pricing.charges import service_charges
+from coe.ledger.report.sums.running_totals import RunningTotals
 from coe.members.base import make_runner
 from coe.members.devices.assignment import Device, placed_on
 from coe.members.interface import ServerLost
-from coe.planner.packing import pack_nodes
-from coe.project.classifiers.check import local_start
-from coe.project.classifiers.serve.serve_config import write_cluster_files
+from coe.placement.solver.packing import pack_nodes
+from coe.project.check import local_start
 from coe.project.consent import of_members
-from coe.report.pricing.baseline import compare
-from coe.report.pricing.bill import price_usage
-from coe.report.pricing.charges import service_charges
-from coe.report.sums.running_totals import RunningTotals
-from coe.storage import files
 from coe.types.records import BatchRun
 from coe.types.servers import ServerSpeeds, SpeedRun, TimedServer
+from tests.members.servers.guard_server import usage_of
 from tests.project.engine_case import (
     GUARD,
     LLAMA_8B,
@@ -35,7 +36,6 @@ from tests.project.engine_case import (
     texts,
     write_config,
 )
-from tests.servers.guard_server import usage_of
 
 VLLM = "vllm serve llama --port {port} --max-model-len 4096"
 PARALLEL = f"{VLLM} --tensor-parallel-size {{gpus}}"

@@ -8,7 +8,7 @@ import pytest
 
 import coe
 from coe.project.cache import ProjectCache
-from coe.project.classifiers.stages.error_budget import SAMPLES_FILE, ErrorBudget
+from coe.project.stages.error_budget import SAMPLES_FILE, ErrorBudget
 from tests.support import factories
 
 

@@ -4,8 +4,8 @@ import pytest
 
 import coe
 from benchmarks.planning.check_time import write_project
-from coe.project.classifiers.check.fleet_notes import solver_notes
-from coe.project.classifiers.serve.serve_config import write_cluster_files
+from coe.deploy.up.serve_config import write_cluster_files
+from coe.project.check.fleet_notes import solver_notes
 from tests.journeys.commands import run
 
 pytestmark = pytest.mark.slow

@@ -3,7 +3,7 @@
 import pytest
 
 import coe
-from coe.project.classifiers.serve import deployment, verification
+from coe.deploy.up import deployment, verification
 from tests.journeys.commands import attempt
 from tests.project.test_rollback import ADDRESS, checked, cluster, numbers, served_notes, shop  # noqa: F401
 

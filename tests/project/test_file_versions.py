@@ -6,10 +6,10 @@ from types import SimpleNamespace
 import pytest
 
 from coe.errors import NewerVersion
+from coe.io.storage.versioned import read_fields, read_number, write_fields, write_number
 from coe.ledger.archiving import Progress
 from coe.project.cache import ProjectCache
-from coe.project.classifiers.scoring.column_order import save_order, saved_orders
-from coe.storage.versioned import read_fields, read_number, write_fields, write_number
+from coe.scoring.jobs.column_order import save_order, saved_orders
 
 
 def column_order(folder):

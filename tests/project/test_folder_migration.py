@@ -15,9 +15,9 @@ import pytest
 import yaml
 
 import coe
+from coe.deploy.retraining.sample_table import create_export_folder, last_export, save_last_export
+from coe.deploy.services import service_record
 from coe.project import exports
-from coe.project.classifiers import service_record
-from coe.project.classifiers.live.sample_table import create_export_folder, last_export, save_last_export
 from coe.project.history import History, read_history
 from coe.project.services import read_index
 from coe.types.billing import DAY_S

@@ -15,11 +15,11 @@ import pytest
 
 import coe
 from coe.cli.main import run
+from coe.deploy.services.on_cluster import remote_ledger
 from coe.errors import Unavailable
 from coe.ledger import Ledger, LedgerLimits, LedgerReader, read_ledger, sums_file
 from coe.ledger.archive import Store, archive
 from coe.ledger.part import LedgerPart
-from coe.project.on_cluster import remote_ledger
 from coe.types import MISSING_VOTE
 from coe.types.records import Answer
 from tests.gateway.gateway_case import served, wait_until
@@ -70,7 +70,7 @@ def print_report(capsys, folder, *options):
 @pytest.fixture
 def project(tmp_path, monkeypatch):
     monkeypatch.setenv("HOME", str(tmp_path / "home"))
-    monkeypatch.setattr("coe.project.on_cluster.default_address", lambda: None)
+    monkeypatch.setattr("coe.deploy.services.on_cluster.default_address", lambda: None)
     (tmp_path / "coe.yaml").write_text("name: tiny\nmodels: {a: a.onnx}\n")
     return coe.open(tmp_path)
 

@@ -13,14 +13,14 @@ from sklearn.pipeline import make_pipeline
 import coe
 from coe.cascade.evaluate import route
 from coe.errors import CannotCertify, Infeasible, InvalidInput
+from coe.ledger.report.summarise import summarise
+from coe.ledger.report.views.html import render_html
+from coe.ledger.report.views.text import render_text
+from coe.opening import kind_of
+from coe.placement.simulator.arrivals import stream
+from coe.placement.simulator.trial import Trial
 from coe.project.file import Promise
 from coe.project.kind import PlanOptions
-from coe.project.opening import kind_of
-from coe.report.summarise import summarise
-from coe.report.views.html import render_html
-from coe.report.views.text import render_text
-from coe.simulator.arrivals import stream
-from coe.simulator.trial import Trial
 from coe.types.records import Answer, Bench, BenchAnswer
 from coe.types.workloads import Budget
 

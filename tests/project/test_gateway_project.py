@@ -15,12 +15,12 @@ import coe
 from coe.cli.main import run
 from coe.cost.tokens import TokenUsage, known_usd
 from coe.errors import InvalidInput, Unavailable
+from coe.gateway.project.bills import in_words, report
+from coe.gateway.project.config import STATE, gateway_config
+from coe.gateway.project.log_check import check_log
 from coe.gateway.routes.config import route_from
 from coe.gateway.routes.state import RouteState
 from coe.ledger import write_ledger
-from coe.project.gateway.bills import in_words, report
-from coe.project.gateway.config import STATE, gateway_config
-from coe.project.gateway.log_check import check_log
 from coe.types.records import NodeSpan
 from tests.gateway.provider_case import Provider, running
 from tests.project.gateway_case import CHEAP, project

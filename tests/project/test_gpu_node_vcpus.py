@@ -6,7 +6,7 @@ import yaml
 
 import coe
 from coe.errors import InvalidInput
-from coe.project.classifiers.keys.placement_key import plan_as_yaml
+from coe.project.keys.placement_key import plan_as_yaml
 from coe.router.scaling import replica_bounds
 from tests.support.starter_case import write_quick_starter
 

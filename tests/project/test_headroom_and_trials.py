@@ -10,17 +10,17 @@ import yaml
 
 import coe
 from benchmarks.classifiers.virtual_service import write_project
+from coe.cost.money import monthly
+from coe.deploy.retraining import observing
+from coe.deploy.services.on_cluster import remember
 from coe.errors import InvalidInput
-from coe.project.classifiers.live import observing
-from coe.project.classifiers.stages.timings import Timings
+from coe.ledger.report.sums.totals import Totals
+from coe.opening import kind_of
+from coe.placement.automatic_target import AUTOMATIC_TARGET
+from coe.placement.corrections import scaled_profile
+from coe.placement.evidence import ServedTraffic
 from coe.project.kind import PlanOptions
-from coe.project.on_cluster import remember
-from coe.project.opening import kind_of
-from coe.report.money import monthly
-from coe.report.sums.totals import Totals
-from coe.scheduler.automatic_target import AUTOMATIC_TARGET
-from coe.scheduler.corrections import scaled_profile
-from coe.scheduler.evidence import ServedTraffic
+from coe.project.stages.timings import Timings
 from coe.types import Profiles
 from tests.journeys.commands import run
 from tests.project.test_replanning import edit, scores
@@ -123,7 +123,7 @@ def test_a_quoted_trial_moves_the_plan_to_a_faster_type(tmp_path, serve, monkeyp
     assert (added["min_workers"], added["max_workers"]) == (0, 1)
 
     estimate = project.profiles().find("large", project.prices.offer(node_type).accelerator)
-    monkeypatch.setattr("coe.deploy.trial_node.rented_node", lambda *_, **__: nullcontext())
+    monkeypatch.setattr("coe.serving.cluster.trial_node.rented_node", lambda *_, **__: nullcontext())
     monkeypatch.setattr(Timings, "_profile_on_cluster", lambda *_: ([scaled_profile(estimate, 0.4)], []))
     kind_of(project).plan(PlanOptions(measure="127.0.0.1:1", trial=node_type, as_json=True), print)
 

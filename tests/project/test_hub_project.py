@@ -12,17 +12,17 @@ import pytest
 pytest.importorskip("transformers", reason="needs pip install '.[transformers]'")
 
 import coe
+from coe.api import Project
 from coe.cost import machines
 from coe.cost.estimate import CoreTimes, estimated, speed_of
-from coe.deploy.smoke_check import _difference
+from coe.deploy.services.deployable import deployable
+from coe.deploy.up.check_samples import sample_files
 from coe.errors import InvalidInput, Unavailable
 from coe.members.hub.tokenizing import TextEncoder
-from coe.profiling.estimate import core_times
-from coe.project.classifiers.deployable import deployable
-from coe.project.classifiers.serve.check_samples import sample_files
-from coe.project.classifiers.stages import hub_models
-from coe.project.project import Project
+from coe.members.profiling.estimate import core_times
 from coe.project.proposal import proposal
+from coe.project.stages import hub_models
+from coe.serving.cluster.smoke_check import _difference
 from coe.serving.model_loading import check_outputs, loaded
 from tests.members.tiny_models import NAMES, alone, photos, saved, texts, vit
 
@@ -56,7 +56,7 @@ def test_check_compares_with_the_pipeline_and_replicas_with_stored_outputs(
 ) -> None:
     """The data lack the class b, which the service answers all the same."""
     probs = labelled(tmp_path, ("a", None, "c"))
-    monkeypatch.setattr("coe.project.classifiers.stages.timings.TIMING_S", 0.1)
+    monkeypatch.setattr("coe.project.stages.timings.TIMING_S", 0.1)
     for _ in range(2):
         check = project(tmp_path, "m: m").check()
         assert "m matches its pipeline on 20 rows" in check.details()
@@ -164,8 +164,8 @@ def test_the_baseline_is_priced_in_torch_and_gpus_from_counted_operations(tmp_pa
         steady = {"wait_s": None, "slowest": None, "host_share": 0.0}
         return measured[member.name].model_copy(update={"seconds": seconds, "network_share": speedup, **steady})
 
-    monkeypatch.setattr("coe.project.classifiers.stages.timings.TIMING_S", 0.0)
-    monkeypatch.setattr("coe.project.classifiers.stages.timings.core_times", time_with_fast_engine)
+    monkeypatch.setattr("coe.project.stages.timings.TIMING_S", 0.0)
+    monkeypatch.setattr("coe.project.stages.timings.core_times", time_with_fast_engine)
     (tmp_path / "coe.yaml").write_text(
         "models: {m: m}\ndata: data.csv\nmachines: [aws/c7i.large, {aws/g4dn.xlarge: 100}]\nstudents: []\n"
         "promise: {accuracy: within 5% of best, p99: 2 s, load: 400/s}"
@@ -212,7 +212,7 @@ def test_only_pipelined_models_may_share_a_replica_and_their_predictions_stay(tm
     )
     (tmp_path / "coe.yaml").write_text(file)
     with monkeypatch.context() as patch:
-        patch.setattr("coe.project.classifiers.stages.inputs._with_pipelined_tokenization", lambda member: member)
+        patch.setattr("coe.project.stages.inputs._with_pipelined_tokenization", lambda member: member)
         with pytest.raises(InvalidInput, match="a preprocessing step in common"):
             Project(tmp_path).plan()
 

@@ -14,8 +14,8 @@ import coe
 from coe.cli.main import run
 from coe.cost import machines
 from coe.cost.catalog import bundled_catalog
+from coe.deploy.services.regions import split_by_region
 from coe.members.devices import local_hardware
-from coe.project.classifiers.regions import split_by_region
 from tests.support.gpu_project import write_gpu_project
 
 pytestmark = pytest.mark.slow

@@ -9,8 +9,8 @@ import pytest
 import yaml
 
 import coe
-from coe.data.integers import as_integers
 from coe.errors import InvalidInput
+from coe.io.data.integers import as_integers
 from coe.serving.http.predict_api import parsed_items
 from coe.serving.http.v2.tensors import ServedModel, parsed
 

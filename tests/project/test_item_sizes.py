@@ -8,8 +8,8 @@ import pytest
 
 import coe
 from coe.cost.estimate import CoreTimes
+from coe.io.storage import files
 from coe.project.cache import MANIFEST, file_digest
-from coe.storage import files
 
 pytestmark = pytest.mark.slow
 

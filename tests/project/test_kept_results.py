@@ -8,11 +8,11 @@ import numpy as np
 import pytest
 
 import coe
-from coe.data.dataset import DataSet
 from coe.errors import InvalidInput
+from coe.io.data.dataset import DataSet
+from coe.io.storage import files
 from coe.members.predict import predict
-from coe.project.classifiers.stages import predictions, row_outputs
-from coe.storage import files
+from coe.project.stages import predictions, row_outputs
 from coe.types import Member, Pool
 from tests.support.starter_case import write_quick_starter
 

@@ -11,9 +11,9 @@ import pytest
 from PIL import Image
 
 import coe
-from coe.data.dataset import DataSet
-from coe.project.classifiers.check.bottlenecks import bottleneck_notes
-from coe.project.classifiers.stages.payloads import payload_of
+from coe.io.data.dataset import DataSet
+from coe.project.check.bottlenecks import bottleneck_notes
+from coe.project.stages.payloads import payload_of
 from coe.types import BatchTiming, Cascade, Prices, Profiles, Tier
 from coe.types.workloads import Payload
 from tests.support import factories, plan_case

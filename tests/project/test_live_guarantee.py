@@ -14,17 +14,17 @@ import pytest
 
 import coe
 from benchmarks.classifiers.virtual_service import VirtualService, write_project
-from coe.data import images
-from coe.data.dataset import read_data
-from coe.data.item_column import ModelInputs
+from coe.deploy.retraining.data_key import with_data
+from coe.deploy.retraining.label_file import read_labels
+from coe.deploy.retraining.sample_table import write_sample
+from coe.deploy.up.check_samples import _covering_rows
 from coe.errors import CannotCertify, InvalidInput
+from coe.io.data import images
+from coe.io.data.dataset import read_data
+from coe.io.data.item_column import ModelInputs
 from coe.ledger import LedgerReader
 from coe.ledger.input_sample import InputFormat, Reservoir, SampledInput
-from coe.project.classifiers.live.data_key import with_data
-from coe.project.classifiers.live.label_file import read_labels
-from coe.project.classifiers.live.sample_table import write_sample
-from coe.project.classifiers.serve.check_samples import _covering_rows
-from coe.report.sums.audits import audited_by_hour
+from coe.ledger.report.sums.audits import audited_by_hour
 from coe.types import Scaling
 from tests.gateway.gateway_case import wait_until
 from tests.journeys.commands import attempt, run

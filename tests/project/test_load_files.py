@@ -10,12 +10,12 @@ import numpy as np
 import pytest
 
 from coe.errors import InvalidInput
+from coe.io.storage.versioned import write_fields
 from coe.ledger import write_ledger
 from coe.project.code_packages import not_served
 from coe.project.folder import ProjectFolder
 from coe.project.load.curve import project_load
 from coe.project.traces import read_trace
-from coe.storage.versioned import write_fields
 from coe.types.records import Answer, NodeSpan
 
 START = datetime(2026, 3, 2, 23, 30, tzinfo=UTC)

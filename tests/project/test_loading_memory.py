@@ -5,10 +5,10 @@ import re
 import pytest
 
 import coe
-from coe.project.classifiers.check.loading_memory import loading_notes
-from coe.scheduler.effort import Effort
-from coe.scheduler.request import PlanRequest, single_model_cascade
-from coe.scheduler.schedule import peak_plan
+from coe.placement.effort import Effort
+from coe.placement.request import PlanRequest, single_model_cascade
+from coe.placement.schedule import peak_plan
+from coe.project.check.loading_memory import loading_notes
 from coe.types import Member, Profiles
 from tests.support import factories
 

@@ -7,12 +7,12 @@ import pytest
 import coe
 from coe.cost import machines
 from coe.cost.machines import MODELS_HERE
+from coe.deploy.services.bills import ESTIMATED, ESTIMATED_PRICE, past_bills
+from coe.deploy.services.on_cluster import remember
 from coe.ledger import write_ledger
-from coe.project.classifiers.bills import ESTIMATED, ESTIMATED_PRICE, past_bills
+from coe.ledger.report.views.text import render_text
 from coe.project.layout import LEDGER
-from coe.project.on_cluster import remember
-from coe.report.views.text import render_text
-from tests.report.records_case import record_hour, shared_plan
+from tests.ledger.report.records_case import record_hour, shared_plan
 from tests.support import factories
 from tests.support import report_case as case
 

@@ -10,8 +10,8 @@ import pytest
 import yaml
 
 import coe
-from coe.deploy.local_cluster import free_port
 from coe.members.checks.logged_answers import MAX_ROWS
+from coe.serving.cluster.local_cluster import free_port
 from coe.types.base import ABSTAINED
 from tests.support.stock_cluster import BUSY_MACHINE
 
@@ -87,7 +87,7 @@ def test_the_model_runs_on_few_rows_and_is_still_planned(tmp_path, log, answers,
 def test_an_upgrade_does_not_run_a_logged_model(tmp_path, monkeypatch):
     before = logged_project(tmp_path, ANSWERS).predictions()
     (tmp_path / "seen.txt").unlink()
-    for module in ("coe.project.cache", "coe.project.classifiers.stages.predictions"):
+    for module in ("coe.project.cache", "coe.project.stages.predictions"):
         monkeypatch.setattr(f"{module}.release_id", lambda: "the next release")
 
     assert coe.open(tmp_path).predictions().fingerprint(before.members) == before.fingerprint(before.members)

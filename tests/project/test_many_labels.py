@@ -12,9 +12,9 @@ import pytest
 import coe
 from coe.cascade.evaluate import recall_by_class
 from coe.ledger import LedgerReader
-from coe.project.classifiers.stages import multi_label
-from coe.report.findings.by_class import classes_served
-from coe.report.sums.queries import AnswerColumns, CompactQueries, rows_of
+from coe.ledger.report.findings.by_class import classes_served
+from coe.ledger.report.sums.queries import AnswerColumns, CompactQueries, rows_of
+from coe.project.stages import multi_label
 from coe.serving.http.protocol import class_index
 from coe.types.label_sets import OTHER_SET, checksum_classes, label_sets
 from coe.types.records import Answer, Audit

@@ -5,8 +5,8 @@ from types import SimpleNamespace
 import pytest
 
 from coe.errors import InvalidInput
-from coe.project.classifiers.stages.missing_students import check_students_exist
 from coe.project.folder import ProjectFolder
+from coe.project.stages.missing_students import check_students_exist
 from coe.types import Member, Pool
 
 FILE = "models: {large: large.skops}\ndata: rows.csv\npromise: {differs: at most 2%, p99: 1 s, load: 1/s}\n"

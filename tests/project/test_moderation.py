@@ -9,10 +9,10 @@ from typing import Any
 import pytest
 
 import coe
+from coe.deploy.services.deployable import deployable
+from coe.deploy.up.serve_config import project_serve_config
 from coe.errors import InvalidInput
-from coe.project.classifiers.deployable import deployable
-from coe.project.classifiers.keys.clients import client_settings
-from coe.project.classifiers.serve.serve_config import project_serve_config
+from coe.project.keys.clients import client_settings
 from coe.serving.app import CascadeArgs
 from coe.types.clients import ClientSettings
 from tests.support.text_case import MAX_TOKENS, save_bert, sentences

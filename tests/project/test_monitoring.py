@@ -8,18 +8,18 @@ import pytest
 
 import coe
 from coe.cost.model import HOURS_PER_MONTH, SECONDS_PER_HOUR
-from coe.project.classifiers import bills
-from coe.project.classifiers.check.scaling_notes import deployment_notes
-from coe.project.classifiers.deployable import deployable
-from coe.project.classifiers.serve.local_plan import on_this_machine
-from coe.project.classifiers.serve.serve_config import project_serve_config
-from coe.report.findings.monitoring import live_plan
-from coe.report.money import dollars
-from coe.report.summarise import summarise
-from coe.report.views.text import render_history
+from coe.cost.money import dollars
+from coe.deploy.services import bills
+from coe.deploy.services.deployable import deployable
+from coe.deploy.up.serve_config import project_serve_config
+from coe.io.storage import files
+from coe.ledger.report.findings.monitoring import live_plan
+from coe.ledger.report.summarise import summarise
+from coe.ledger.report.views.text import render_history
+from coe.placement.simulator.router_run import run_routers
+from coe.project.check.scaling_notes import deployment_notes
+from coe.project.local_plan import on_this_machine
 from coe.router.audit_sizing import _fits_idle_time, sized_share, tightening_share
-from coe.simulator.router_run import run_routers
-from coe.storage import files
 from coe.types import Audits
 from coe.types.records import Answer, BatchRun, NodeSpan
 from tests.journeys.commands import run as run_command

@@ -11,11 +11,11 @@ from coe.cascade.thresholds import cascades_with_more_rows, threshold_front
 from coe.cost.calls import constant
 from coe.cost.machines import offers
 from coe.errors import InvalidInput, Problem
-from coe.project.classifiers.check import more_rows
-from coe.project.classifiers.check.more_rows import Forecast, price_forecasts
-from coe.scheduler.request import SPLIT
-from coe.scheduler.schedule import schedule
-from coe.students.learning_curve import LearningCurve, escalated_share
+from coe.members.students.learning_curve import LearningCurve, escalated_share
+from coe.placement.request import SPLIT
+from coe.placement.schedule import schedule
+from coe.project.check import more_rows
+from coe.project.check.more_rows import Forecast, price_forecasts
 from coe.types import Cascade, Profiles, Tier
 from tests.support import factories
 from tests.support.invoice_case import request_on

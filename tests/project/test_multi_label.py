@@ -19,9 +19,9 @@ from sklearn.linear_model import LogisticRegression
 from sklearn.multiclass import OneVsRestClassifier
 
 import coe
-from coe.data.formats import read_rows
-from coe.data.item_column import ModelInputs
 from coe.errors import InvalidInput
+from coe.io.data.formats import read_rows
+from coe.io.data.item_column import ModelInputs
 from coe.members.base import make_runner
 from coe.members.label_scores import SetCodec
 from coe.project.proposal import proposal

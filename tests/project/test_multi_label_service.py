@@ -13,8 +13,8 @@ from scipy.special import expit
 import coe
 from benchmarks.classifiers.virtual_service import VirtualService
 from coe.ledger import LedgerReader
+from coe.ledger.report.sums.audits import audited_by_hour
 from coe.members.base import make_runner
-from coe.report.sums.audits import audited_by_hour
 from tests.journeys.commands import attempt, run
 
 pytestmark = pytest.mark.slow

@@ -8,7 +8,7 @@ import pytest
 from coe.cascade.certify import certify_all
 from coe.cascade.user_defined import WrittenCascade, WrittenTier
 from coe.cost.calls import constant
-from coe.project.classifiers.stages.not_certified import explain_failure
+from coe.project.stages.not_certified import explain_failure
 from coe.types import Tier
 from coe.utils.bisection import bisect
 from tests.support import factories

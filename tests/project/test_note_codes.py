@@ -14,12 +14,12 @@ import pytest
 
 import coe
 from benchmarks.classifiers.virtual_service import write_project
-from coe.data.dataset import DataSummary
-from coe.project.classifiers.check.fleet_notes import fleet_notes
-from coe.project.classifiers.check.scaling_notes import ceiling_notes, cold_start_notes
-from coe.project.classifiers.stages.stored_results import stored_notes
-from coe.project.opening import kind_of
-from coe.storage.migrations import check_notes
+from coe.io.data.dataset import DataSummary
+from coe.io.storage.migrations import check_notes
+from coe.opening import kind_of
+from coe.project.check.fleet_notes import fleet_notes
+from coe.project.check.scaling_notes import ceiling_notes, cold_start_notes
+from coe.project.stages.stored_results import stored_notes
 from coe.types import Profiles, Scaling
 from coe.types.notes import SEVERITIES, Note, NoteCode, with_code
 from tests.support import factories

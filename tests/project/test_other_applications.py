@@ -9,25 +9,25 @@ from typing import Any
 import pytest
 
 import coe
-from coe.deploy import applications, served_plans, service
-from coe.deploy.applications import FOLDER_ENV, RELEASE_ENV
 from coe.deploy.build import serve_config
+from coe.deploy.services.identity import Intent, resolve_service
+from coe.deploy.services.other_applications import find_place
+from coe.deploy.services.rollout import service_of
+from coe.deploy.services.shared_serve import join_serve
+from coe.deploy.services.shutdown import down
 from coe.errors import InvalidInput, Unavailable
 from coe.gateway.config import serve_entry
+from coe.gateway.project import deployment as routes_deployment
+from coe.gateway.project.config import gateway_config
+from coe.io.storage import files
 from coe.members.code import fingerprint
 from coe.members.shorthand import member_from
-from coe.project.gateway import deployment as routes_deployment
-from coe.project.gateway.config import gateway_config
-from coe.project.identity import Intent, resolve_service
+from coe.opening import kind_of
 from coe.project.layout import STATE
-from coe.project.opening import kind_of
-from coe.project.other_applications import find_place
-from coe.project.rollout import service_of
 from coe.project.running import RunningService
 from coe.project.served_plan import SERVED
-from coe.project.shared_serve import join_serve
-from coe.project.shutdown import down
-from coe.storage import files
+from coe.serving.cluster import applications, served_plans, service
+from coe.serving.cluster.applications import FOLDER_ENV, RELEASE_ENV
 from coe.types import Member, Plan
 from tests.project.gateway_case import project as gateway
 from tests.project.stand_in_cluster import use_head_folder
@@ -267,7 +267,7 @@ def test_without_a_proxy_classifiers_have_a_handle_and_gateways_are_refused(tmp_
 def test_down_ends_only_the_projects_own_application(tmp_path: Path, monkeypatch: pytest.MonkeyPatch) -> None:
     found, ended = project(tmp_path / "shop"), list[str]()
     found.cache.folder.mkdir()
-    monkeypatch.setattr("coe.deploy.connection.connected", lambda _: nullcontext())
+    monkeypatch.setattr("coe.serving.cluster.connection.connected", lambda _: nullcontext())
     monkeypatch.setattr(service, "fetch_ledger", lambda *_: None)
     monkeypatch.setattr("ray.nodes", list)
     monkeypatch.setattr(applications, "end", lambda name: ended.append(name) or True)

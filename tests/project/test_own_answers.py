@@ -263,7 +263,7 @@ def at_night(own: Any, zone: str) -> tuple[str, Any, Any]:
     [("Europe/Berlin", "r.parquet"), ("+05:30", "r.parquet"), ("UTC", "r.parquet"), ("-08:00", "r.csv")],
 )
 def test_times_reach_a_pipeline_in_their_zone_however_a_request_writes_them(own: Any, zone: str, file: str) -> None:
-    from coe.data.records import RecordReader
+    from coe.io.data.records import RecordReader
     from coe.members.base import make_runner
 
     model, rows, labels = at_night(own, zone)
@@ -300,7 +300,7 @@ def test_a_function_gets_all_16_bits_of_an_image(ending: str) -> None:
 
 
 def test_images_of_floating_point_numbers_are_refused() -> None:
-    from coe.data.images import read_pixels
+    from coe.io.data.images import read_pixels
 
     content = io.BytesIO()
     Image.fromarray(np.full((4, 4), 0.3, dtype=np.float32)).save(content, "TIFF")

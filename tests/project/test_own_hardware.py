@@ -15,7 +15,7 @@ import coe
 from coe.cost.estimate import CoreTimes
 from coe.errors import InvalidInput
 from coe.members.code import fingerprint
-from coe.project.classifiers.stages import timings
+from coe.project.stages import timings
 from coe.types import BatchTiming, Profile, Profiles
 from tests.support.nvidia_smi import install_gpus
 
@@ -121,7 +121,7 @@ def test_an_unlisted_local_gpu_is_named_until_it_is_measured(tmp_path, monkeypat
         )
         return Profiles(profiles=(profile,))
 
-    monkeypatch.setattr("coe.deploy.profile.profile_members", profile_members)
+    monkeypatch.setattr("coe.serving.cluster.profile.profile_members", profile_members)
     project.measure("a cluster")
     for after in (project.check(), coe.open(tmp_path).check()):
         assert planned_devices(after) == {"RTX-4070"}

@@ -7,10 +7,10 @@ import coe
 from coe.cli.main import run
 from coe.cost.catalog import Catalog, find_listed
 from coe.cost.machines import with_cpu_nodes
+from coe.cost.money import monthly
 from coe.errors import InvalidInput
 from coe.project.file import read_project
 from coe.project.offers import offers_of
-from coe.report.money import monthly
 from coe.types import Prices
 from tests.project.month_case import cloud_plan, november, serve, usd
 from tests.support.starter_case import write_quick_starter
@@ -107,7 +107,7 @@ def test_no_other_regions_price_is_used_or_proposed(frankfurt, machines, prices)
 @pytest.mark.slow
 def test_a_clusters_labeled_nodes_get_the_projects_prices(frankfurt, monkeypatch):
     labeled = Prices(offers=(find_listed("aws/g6.xlarge").model_copy(update={"quota": 3}),))
-    monkeypatch.setattr("coe.deploy.service.offers_of_cluster", lambda *_, **__: labeled)
+    monkeypatch.setattr("coe.serving.cluster.service.offers_of_cluster", lambda *_, **__: labeled)
 
     (offer,) = offers(frankfurt, "cluster", "{file: prices.yaml, discount: 10%}")
 

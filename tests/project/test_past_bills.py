@@ -12,18 +12,18 @@ import pytest
 
 import coe
 from coe.cli.main import run
+from coe.deploy.services import bills
+from coe.deploy.services.bills import past_bills
+from coe.deploy.services.on_cluster import remember
+from coe.deploy.up import bench
 from coe.errors import InvalidInput
 from coe.ledger import Ledger, write_ledger
+from coe.ledger.report.types import Report
+from coe.ledger.report.views.text import render_history
 from coe.project.cache import ProjectCache
-from coe.project.classifiers import bills
-from coe.project.classifiers.bills import past_bills
-from coe.project.classifiers.serve import bench
 from coe.project.file import ServiceSettings
 from coe.project.layout import LEDGER
-from coe.project.on_cluster import remember
 from coe.project.served_plan import SERVED
-from coe.report.types import Report
-from coe.report.views.text import render_history
 from coe.types import Plan
 from coe.types.records import Answer, NodeSpan
 from tests.support import report_case as case

@@ -10,12 +10,12 @@ from onnx import TensorProto, helper, numpy_helper
 from PIL import Image
 
 import coe
-from coe.deploy.node_groups import extras
 from coe.members.base import make_runner
 from coe.members.code import fingerprint
 from coe.members.runners import function_runner
-from coe.project.classifiers.check import image_notes
+from coe.project.check import image_notes
 from coe.project.proposal import proposal
+from coe.serving.cluster.node_groups import extras
 
 pytestmark = pytest.mark.slow
 

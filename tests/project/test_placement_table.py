@@ -6,10 +6,10 @@ import pytest
 
 import coe
 from benchmarks.planning.check_time import write_project
-from coe.project.classifiers.check.placement_choice import stored_placement_sections
+from coe.opening import kind_of
+from coe.placement.placement_options import placement_options, with_fleet_prices
+from coe.project.check.placement_choice import stored_placement_sections
 from coe.project.kind import PlanOptions
-from coe.project.opening import kind_of
-from coe.scheduler.placement_options import placement_options, with_fleet_prices
 
 pytestmark = pytest.mark.slow
 

@@ -9,16 +9,16 @@ import pytest
 import yaml
 
 import coe
-from coe.cluster.labels import NODE_TYPE_LABEL
-from coe.cluster.nodes import is_selected
-from coe.deploy import service
 from coe.deploy.room import Demand, Room
+from coe.deploy.services.deployable import deployable
+from coe.deploy.up import target_nodes
+from coe.deploy.up.serve_config import write_cluster_files
 from coe.errors import InvalidInput, Unavailable
-from coe.project.classifiers.deployable import deployable
-from coe.project.classifiers.serve import target_nodes
-from coe.project.classifiers.serve.serve_config import write_cluster_files
+from coe.io.storage import files
 from coe.serving.app import CascadeArgs, _ApplicationBuilder
-from coe.storage import files
+from coe.serving.cluster import service
+from coe.serving.cluster.labels import NODE_TYPE_LABEL
+from coe.serving.cluster.nodes import is_selected
 from coe.types import Plan
 from tests.support.public_clusters import A10G, CLUSTERS, L4, Group, logical_nodes, machines_of, write_filling_project
 

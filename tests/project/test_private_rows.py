@@ -12,19 +12,18 @@ import yaml
 from PIL import Image
 
 import coe
-from coe.deploy import package
 from coe.deploy.package_reuse import package_digests
+from coe.deploy.services.deployable import deployable
+from coe.deploy.up import sample_origin
+from coe.deploy.up.check_samples import sample_files
+from coe.deploy.up.serve_config import write_cluster_files
 from coe.errors import Unavailable
+from coe.io.storage.permissions import are_public
 from coe.members.checks.self_check import CheckSample, sample_file
 from coe.members.devices.assignment import CPU
-from coe.project.classifiers.deployable import deployable
-from coe.project.classifiers.serve import sample_origin
-from coe.project.classifiers.serve.check_samples import sample_files
-from coe.project.classifiers.serve.serve_config import write_cluster_files
 from coe.project.code_packages import packages
+from coe.serving.cluster import package, private_api
 from coe.serving.model_loading import check_outputs, loaded
-from coe.storage.permissions import are_public
-from coe.utils import private_api
 
 pytestmark = pytest.mark.slow
 

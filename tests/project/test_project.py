@@ -11,10 +11,10 @@ import pytest
 import yaml
 
 import coe
+from coe.deploy.up.serve_config import write_cluster_files
 from coe.errors import InvalidInput
-from coe.project.classifiers.serve.serve_config import write_cluster_files
+from coe.io.storage import files
 from coe.router.audits import with_alert_threshold
-from coe.storage import files
 from coe.types import BearerToken, BearerTokens, Profiles
 from tests.project.caching_case import steps_of
 from tests.support.starter_case import write_quick_starter

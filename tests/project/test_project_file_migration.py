@@ -6,10 +6,10 @@ from types import SimpleNamespace
 import pytest
 import yaml
 
+from coe.deploy.services.deployment_record import DeploymentRecord, has_current_settings
 from coe.errors import InvalidInput
-from coe.project.classifiers.deployment_record import DeploymentRecord, has_current_settings
+from coe.io.storage.migrations.project_file import FILE_VERSION, RETIRED_KEYS
 from coe.project.file import ProjectFile, ServiceSettings, read_kept_settings, read_settings
-from coe.storage.migrations.project_file import FILE_VERSION, RETIRED_KEYS
 from tests.project.test_defaults import PROJECT, PROMISE, with_value
 
 RECORDED = yaml.safe_load((Path(__file__).parents[1] / "stored/0.11.0/setting-digests.yaml").read_text())

@@ -6,9 +6,9 @@ import pytest
 
 import coe
 from coe.cli.main import run
+from coe.gateway.project.config import STATE
 from coe.gateway.routes.config import route_from
 from coe.gateway.routes.state import RouteState
-from coe.project.gateway.config import STATE
 from tests.project.gateway_case import GATEWAY
 from tests.support import server_plan_case
 

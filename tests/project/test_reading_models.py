@@ -6,14 +6,14 @@ import numpy as np
 import pytest
 
 import coe
+from coe.deploy.commands import Classifiers
+from coe.deploy.retraining.data_key import _classes_from_rows
+from coe.deploy.services.project import ClassifierProject
 from coe.errors import Unavailable
 from coe.members.deployment_entry import ReplicaSettings
 from coe.members.devices import local_hardware
-from coe.profiling.deployments import time_deployment
-from coe.project.classifiers.kind import Classifiers
-from coe.project.classifiers.live.data_key import _classes_from_rows
-from coe.project.classifiers.project import ClassifierProject
-from coe.project.classifiers.stages.log_classes import classes_in_log
+from coe.members.profiling.deployments import time_deployment
+from coe.project.stages.log_classes import classes_in_log
 from coe.types import Pool
 from tests.project.test_serve_deployments import LARGE, application, label_of, runner_for, write_project  # noqa: F401
 

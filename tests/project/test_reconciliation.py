@@ -5,8 +5,8 @@ import io
 
 import pytest
 
-from coe.report.views.focus import focus_csv
-from coe.report.views.statement import render_statement
+from coe.ledger.report.views.focus import focus_csv
+from coe.ledger.report.views.statement import render_statement
 from coe.types.billing import Charge, NodeHours
 from tests.project.month_case import (
     CPU,
@@ -169,7 +169,7 @@ def test_the_nodes_of_a_scoring_job_are_not_billed_twice(tmp_path, monkeypatch):
         unit="Hours",
         machine=GPU,
     )
-    monkeypatch.setattr("coe.project.classifiers.charges.charges_of_jobs", lambda _: [job])
+    monkeypatch.setattr("coe.deploy.services.charges.charges_of_jobs", lambda _: [job])
     rows = [*fleet_rows(DAY), *(cur_row(hour, GPU, "i-job", 0.72) for hour in (2, 3))]
 
     result = november(tmp_path, write_export(tmp_path / "cur.csv", rows))

@@ -10,19 +10,20 @@ from types import SimpleNamespace
 import pytest
 import yaml
 
-from coe.deploy import connection, head_folder, served_plans
-from coe.project import identity as identity_module
-from coe.project.classifiers import service_record
-from coe.project.classifiers.service_record import is_record_open, locked_record, shared_record
+from coe.deploy import head_folder
+from coe.deploy.services import identity as identity_module
+from coe.deploy.services import service_record
+from coe.deploy.services.identity import Identity
+from coe.deploy.services.service_record import is_record_open, locked_record, shared_record
+from coe.io.storage import files
 from coe.project.folder import ProjectFolder
 from coe.project.history import SAMPLES, History, Release, pin_notice, read_history, write_history
-from coe.project.identity import Identity
 from coe.project.layout import STATE
 from coe.project.release_files import store_text, stored_path
 from coe.project.running import RunningService
 from coe.project.served_plan import SERVED
 from coe.project.services import Service, add_to_index, naming_application, read_index
-from coe.storage import files
+from coe.serving.cluster import connection, served_plans
 from tests.project.stand_in_cluster import use_head_folder
 
 SHOP = Service(id="1", project="shop", application="shop", cluster="a:6379", created_s=1, deployed_s=2)

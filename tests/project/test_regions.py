@@ -10,8 +10,8 @@ import yaml
 
 import coe
 from coe.cli.main import run
+from coe.deploy.services import regions
 from coe.errors import Infeasible, InvalidInput
-from coe.project.classifiers import regions
 
 EAST, WEST = "us-east-1", "eu-central-1"
 

@@ -14,16 +14,16 @@ from prometheus_client.parser import text_string_to_metric_families
 
 import coe
 from benchmarks.classifiers.virtual_service import LOAD_PER_S, VirtualService, write_project
+from coe.cost.money import monthly
+from coe.deploy.retraining.observing import served_hours
+from coe.deploy.services.on_cluster import remember, remote_ledger, update_command
+from coe.deploy.services.shared_results import SHARED_RESULTS, adopt_results, read_results
+from coe.deploy.services.statement import statement
+from coe.deploy.up.replanned import plan_for_update
 from coe.errors import InvalidInput
 from coe.ledger import write_ledger
-from coe.project.classifiers.live.observing import served_hours
-from coe.project.classifiers.serve.replanned import plan_for_update
-from coe.project.classifiers.shared_results import SHARED_RESULTS, adopt_results, read_results
-from coe.project.on_cluster import remember, remote_ledger, update_command
-from coe.project.opening import kind_of
-from coe.project.statement import statement
-from coe.report.money import monthly
-from coe.report.views.statement import render_statement, statement_page
+from coe.ledger.report.views.statement import render_statement, statement_page
+from coe.opening import kind_of
 from coe.router.queries import MemberReply
 from coe.types.batch_times import TimedBatch
 from coe.types.records import NodeSpan

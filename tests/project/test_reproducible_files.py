@@ -9,7 +9,7 @@ import pytest
 import yaml
 
 import coe
-from coe.project.classifiers.serve.serve_config import write_cluster_files
+from coe.deploy.up.serve_config import write_cluster_files
 from tests.serving.autoscaler_case import PROJECT, write_project
 
 pytestmark = pytest.mark.slow

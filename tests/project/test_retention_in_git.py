@@ -7,8 +7,8 @@ import pytest
 
 import coe
 from coe.cascade.rounds import AnsweredRows
+from coe.deploy.retraining.sample_table import private_rows
 from coe.project.answered_rows import write_answered_rows
-from coe.project.classifiers.live.sample_table import private_rows
 from coe.project.exports import create_export, query_times_s
 from coe.project.layout import HELD_OUT_FILE, HISTORY_FILE, SETTINGS_FILE
 from coe.project.rounds import Rounds, merge_rounds

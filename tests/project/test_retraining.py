@@ -20,8 +20,8 @@ from coe.errors import InvalidInput
 from coe.ledger import LedgerReader
 from coe.ledger.input_sample import InputSampler
 from coe.project.answered_rows import read_answered_rows
-from coe.project.classifiers.stages.timings import TIMED_REQUESTS
 from coe.project.rounds import read_rounds
+from coe.project.stages.timings import TIMED_REQUESTS
 from coe.types.records import Audit
 from tests.gateway.provider_case import Provider, running
 from tests.journeys.commands import attempt, run

@@ -6,12 +6,12 @@ import pytest
 import yaml
 
 import coe
+from coe.cost.money import dollars, monthly
+from coe.deploy.up.serve_config import write_cluster_files
 from coe.errors import InvalidInput, Unavailable
-from coe.project.classifiers.serve.serve_config import write_cluster_files
-from coe.project.classifiers.stages.error_budget import recorded_attempts
+from coe.io.storage import files
 from coe.project.history import History, Release, write_history
-from coe.report.money import dollars, monthly
-from coe.storage import files
+from coe.project.stages.error_budget import recorded_attempts
 from coe.types import BearerTokens
 
 pytestmark = pytest.mark.slow
@@ -208,7 +208,7 @@ def test_labels_that_differ_only_in_case_are_refused(project):
 def test_a_slower_http_path_that_raises_the_rent_is_named(project, monkeypatch):
     promise = {"accuracy": "within 2% of large", "p99": "5 s", "load": "20000/s"}
     usual = project(table(), promise=promise).check()
-    monkeypatch.setattr("coe.web.protocol_probe.passes_probe", lambda _: False)
+    monkeypatch.setattr("coe.serving.http.protocol_probe.passes_probe", lambda _: False)
 
     slower = project(table(), promise=promise).check()
 

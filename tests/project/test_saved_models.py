@@ -20,9 +20,9 @@ import yaml
 import coe
 from coe.cli.commands import init
 from coe.errors import InvalidInput, Unavailable
+from coe.opening import kind_of
 from coe.project.consent import agree, new_actions
 from coe.project.folder import ProjectFolder
-from coe.project.opening import kind_of
 from tests.project.saved_case import assert_answers, offline, project, served
 
 pytest.importorskip("xgboost", reason="needs pip install '.[dev]'")

@@ -10,13 +10,13 @@ import pytest
 
 import coe
 from coe.cost.estimate import GIVEN_MACHINE, CoreTimes
-from coe.project.classifiers.check.cheaper_model import serve_anyway_advice
-from coe.project.classifiers.stages.baseline_engine import is_accelerated
-from coe.report.summarise import summarise
-from coe.report.views.html import render_html
-from coe.report.views.text import render_text
-from coe.simulator.arrivals import poisson, stream
-from coe.simulator.trial import Trial
+from coe.ledger.report.summarise import summarise
+from coe.ledger.report.views.html import render_html
+from coe.ledger.report.views.text import render_text
+from coe.placement.simulator.arrivals import poisson, stream
+from coe.placement.simulator.trial import Trial
+from coe.project.check.cheaper_model import serve_anyway_advice
+from coe.project.stages.baseline_engine import is_accelerated
 from docs.recordings import copy_recording
 
 pytestmark = pytest.mark.slow

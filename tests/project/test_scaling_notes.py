@@ -1,6 +1,6 @@
 """What `coe check` and the deploying commands say about `service.scaling`."""
 
-from coe.project.classifiers.check.scaling_notes import ceiling_line, ceiling_notes, cold_start_notes
+from coe.project.check.scaling_notes import ceiling_line, ceiling_notes, cold_start_notes
 from coe.types import Profiles, Scaling
 from tests.support import factories
 from tests.support.fleet_case import aws_plan, shared_router_plan, snapshot

@@ -7,8 +7,8 @@ import pytest
 
 import coe
 from benchmarks.planning.check_time import write_project
-from coe.project.classifiers.stages import cascades, predictions
-from coe.report.money import monthly
+from coe.cost.money import monthly
+from coe.project.stages import cascades, predictions
 
 pytestmark = pytest.mark.slow
 

@@ -8,12 +8,12 @@ import numpy as np
 import pytest
 
 import coe
-from coe.deploy.package import add_files
+from coe.deploy.up.serve_config import write_cluster_files
 from coe.errors import Unavailable
 from coe.members.base import BatchReply
 from coe.members.checks.self_check import FOLDER, CheckSample, sample_file
 from coe.members.devices.assignment import CPU
-from coe.project.classifiers.serve.serve_config import write_cluster_files
+from coe.serving.cluster.package import add_files
 from coe.serving.model_loading import check_outputs, loaded
 from coe.serving.self_check_alerts import SelfCheckAlerts
 from tests.support.fleet_case import aws_plan

@@ -13,19 +13,19 @@ import yaml
 import coe
 from coe.cost.deployments import planned_timing
 from coe.errors import InvalidInput, Unavailable
+from coe.ledger.report.pricing.bill import price_usage
+from coe.ledger.report.sums.running_totals import RunningTotals
+from coe.ledger.report.sums.totals import NodeTime, Totals
 from coe.members.base import make_runner
+from coe.members.profiling.deployments import batch_seconds, time_deployment
 from coe.members.runners import deployment_runner
 from coe.members.shorthand import member_from
-from coe.profiling.deployments import batch_seconds, time_deployment
-from coe.project.classifiers.stages import replica_settings
-from coe.project.classifiers.stages.deployments import Deployments
-from coe.project.classifiers.stages.observations import store_observations
-from coe.project.classifiers.stages.stored_baseline import baseline_solver
-from coe.report.pricing.bill import price_usage
-from coe.report.sums.running_totals import RunningTotals
-from coe.report.sums.totals import NodeTime, Totals
-from coe.scheduler.deployment_evidence import with_deployment_timings
-from coe.scheduler.evidence import ServedTraffic
+from coe.placement.deployment_evidence import with_deployment_timings
+from coe.placement.evidence import ServedTraffic
+from coe.project.stages import replica_settings
+from coe.project.stages.deployments import Deployments
+from coe.project.stages.observations import store_observations
+from coe.project.stages.stored_baseline import baseline_solver
 from coe.types import Pool
 from coe.types.observations import Observations
 from coe.types.records import BatchRun, NodeSpan
@@ -383,7 +383,7 @@ def test_scoring_and_a_cluster_of_its_own_are_refused(planned, monkeypatch):
     with pytest.raises(InvalidInput, match="scoring jobs do not call"):
         coe.score(project.folder / "rows.csv", project.folder / "out.csv", project=project.folder)
 
-    monkeypatch.setattr("coe.project.classifiers.serve.up.refuse_taken_ports", lambda _: None)
+    monkeypatch.setattr("coe.deploy.up.up.refuse_taken_ports", lambda _: None)
     with pytest.raises(Unavailable, match="another Ray cluster"):
         project.up(local=True)
     assert placement_of(plan).calls_deployment

@@ -14,13 +14,13 @@ import yaml
 
 from coe.cli.main import run
 from coe.gateway.config import read_config
-from coe.project.servers.plan import served_routes, server_plan
-from coe.project.servers.traffic import expected_traffic
+from coe.gateway.hosting.plan import served_routes, server_plan
+from coe.gateway.hosting.traffic import expected_traffic
+from coe.placement.servers import timing
 from coe.project.traffic import Traffic
-from coe.servers.planning import timing
 from tests.gateway import gateway_case
 from tests.gateway.provider_case import running
-from tests.servers.server_case import ONE_AT_A_TIME, VLLM
+from tests.members.servers.server_case import ONE_AT_A_TIME, VLLM
 from tests.support.server_plan_case import project, vllm
 
 pytestmark = pytest.mark.slow

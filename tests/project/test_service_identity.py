@@ -7,12 +7,12 @@ import threading
 import pytest
 
 import coe
-from coe.deploy.cancellation import raise_if_cancelled
-from coe.project import rollout
-from coe.project.classifiers.serve.deployment import resolve_for_deployment
+from coe.cost.money import dollars, monthly
+from coe.deploy.services import rollout
+from coe.deploy.services.identity import Intent
+from coe.deploy.up.deployment import resolve_for_deployment
 from coe.project.history import read_history
-from coe.project.identity import Intent
-from coe.report.money import dollars, monthly
+from coe.serving.cluster.cancellation import raise_if_cancelled
 from tests.journeys.commands import attempt, run
 from tests.project.stand_in_cluster import ADDRESS
 from tests.project.test_replanning import PLANNED_S, serve

@@ -11,9 +11,9 @@ import yaml
 
 import coe
 from coe.deploy import head_folder
-from coe.project.classifiers import service_record
-from coe.project.classifiers.stages.plans import Plans
-from coe.project.identity import Intent, resolve_service
+from coe.deploy.services import service_record
+from coe.deploy.services.identity import Intent, resolve_service
+from coe.project.stages.plans import Plans
 from tests.journeys.commands import attempt, run
 from tests.project import retraining_case
 from tests.project import test_data_stays_home as private

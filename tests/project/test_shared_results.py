@@ -5,8 +5,8 @@ from functools import reduce
 
 import pytest
 
+from coe.deploy.services.shared_results import SharedResults, adopt_results, read_results, stored_observations
 from coe.project.cache import ProjectCache
-from coe.project.classifiers.shared_results import SharedResults, adopt_results, read_results, stored_observations
 from coe.types.observations import Observations, ObservedReach
 from tests.support import factories
 

@@ -8,9 +8,9 @@ import yaml
 
 from coe.cost import machines
 from coe.deploy import doctor, gpu_check
+from coe.deploy.up.serve_config import write_cluster_files
 from coe.errors import Infeasible
 from coe.members.devices.occupancy import occupied_gpus
-from coe.project.classifiers.serve.serve_config import write_cluster_files
 from tests.project.test_own_hardware import fixed_core_times, open_project, timings_on  # noqa: F401 (a fixture)
 from tests.support.nvidia_smi import install_gpus
 

@@ -5,7 +5,7 @@ import yaml
 from PIL import Image
 
 import coe
-from coe.project.classifiers.serve.serve_config import write_cluster_files
+from coe.deploy.up.serve_config import write_cluster_files
 from coe.serving.app import CascadeArgs
 
 pytestmark = pytest.mark.slow

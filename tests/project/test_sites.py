@@ -11,19 +11,19 @@ import pytest
 import yaml
 
 import coe
-from coe.cluster.labels import NODE_TYPE_LABEL
-from coe.cluster.nodes import HEAD, Matching, Node
+from coe.deploy.up.target_nodes import _check_router_site
 from coe.errors import Infeasible, InvalidInput, Unavailable
 from coe.ledger import LedgerReader
-from coe.project.classifiers.serve.target_nodes import _check_router_site
+from coe.ledger.report.summarise import summarise
+from coe.placement.simulator.virtual_clock import run_virtually
 from coe.project.offers import offers_of
 from coe.project.quantities import bits_per_second
-from coe.report.summarise import summarise
 from coe.router.queries import MemberReply
 from coe.serving.active_plan import ActivePlan
+from coe.serving.cluster.labels import NODE_TYPE_LABEL
+from coe.serving.cluster.nodes import HEAD, Matching, Node
 from coe.serving.router_config import RouterSettings
 from coe.serving.surroundings import ModelAccess
-from coe.simulator.virtual_clock import run_virtually
 from deployments.edge import train
 
 SETTINGS = yaml.safe_load((Path(train.__file__).parent / "coe.yaml").read_text())

@@ -8,12 +8,12 @@ from pathlib import Path
 import pytest
 
 import coe
-from coe.deploy.contents import contents
 from coe.errors import InvalidInput
 from coe.members.checks.batch_effects import FIRST_ROWS
 from coe.members.checks.staleness import FEW_ROWS
 from coe.members.code import fingerprint
-from coe.project.classifiers.stages import predictions
+from coe.project.stages import predictions
+from coe.serving.cluster.contents import contents
 from tests.project.caching_case import MODELS, ROWS, X, asked, train, write
 
 
@@ -37,7 +37,7 @@ def test_only_the_model_retrained_behind_a_function_is_rerun(tmp_path: Path, cut
     asked()
     train(tmp_path, cut)
     told: list[str] = []
-    project = coe.project.project.Project(tmp_path, lambda step, *_: told.append(step))
+    project = coe.api.Project(tmp_path, lambda step, *_: told.append(step))
     assert (project.predictions().answers[:, 1] == (cut < X)).all()
     assert asked().count("small") <= FEW_ROWS
     assert any(

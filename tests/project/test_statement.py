@@ -23,13 +23,13 @@ from pyarrow import parquet
 import coe
 from coe.cli.main import run
 from coe.cost.sources.exports import read_export
+from coe.deploy.services.statement import statement
 from coe.errors import InvalidInput
 from coe.ledger import Ledger
-from coe.project.opening import kind_of
-from coe.project.statement import statement
-from coe.report.views.focus import focus_csv
-from coe.report.views.statement import render_statement
-from coe.report.views.text import render_text
+from coe.ledger.report.views.focus import focus_csv
+from coe.ledger.report.views.statement import render_statement
+from coe.ledger.report.views.text import render_text
+from coe.opening import kind_of
 from coe.types.billing import Charge, Statement
 from coe.types.records import Answer, NodeSpan
 from tests.gateway.gateway_case import ledger

@@ -7,7 +7,7 @@ from html import unescape
 import pytest
 
 from coe.cli.main import run
-from coe.report.views.statement import render_statement
+from coe.ledger.report.views.statement import render_statement
 from coe.types.billing import Charge, Statement
 from tests.project.month_case import fleet_rows, november, serve, usd, write_export
 from tests.project.statement_case import gateway_project

@@ -14,14 +14,14 @@ from benchmarks.planning.check_time import encoder_timings, write_project
 from benchmarks.planning.small_projects import small_project
 from coe.cascade.reduced import ReducedCascades
 from coe.errors import Infeasible
-from coe.planner.pins import Pin
+from coe.opening import kind_of
+from coe.placement import sensitivity
+from coe.placement.solver.pins import Pin
 from coe.project.cache import ProjectCache
-from coe.project.classifiers.check import verdict
-from coe.project.classifiers.stages import cascades, plans
-from coe.project.classifiers.stages.stored_results import stored_result, unless_known_infeasible
+from coe.project.check import verdict
 from coe.project.kind import PlanOptions
-from coe.project.opening import kind_of
-from coe.scheduler import sensitivity
+from coe.project.stages import cascades, plans
+from coe.project.stages.stored_results import stored_result, unless_known_infeasible
 from coe.types import Scaling
 from coe.types.fingerprints import fingerprint_of
 from coe.types.loads import LoadCurve

@@ -17,13 +17,13 @@ from coe.cascade.rounds import OWN_ROWS_S, AnsweredRows
 from coe.errors import InvalidInput
 from coe.ledger.input_sample import InputFormat, Reservoir, SampledInput
 from coe.project import answered_rows
-from coe.project.classifiers.stages.embeddings import delete_other_embeddings
 from coe.project.draft import DraftCache, settle_draft
 from coe.project.exports import create_export
 from coe.project.folder import locked
 from coe.project.layout import HISTORY_FILE, LAST_EXPORT
 from coe.project.lock import LockState, try_lock
 from coe.project.rounds import Rounds, SampleTest, read_rounds
+from coe.project.stages.embeddings import delete_other_embeddings
 from coe.types.billing import DAY_S
 from docs import store_table
 from tests.journeys.commands import attempt

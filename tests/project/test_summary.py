@@ -14,7 +14,7 @@ import numpy as np
 import pytest
 
 from benchmarks.classifiers.virtual_service import LOAD_PER_S, VirtualService, write_project
-from coe.project.on_cluster import remember
+from coe.deploy.services.on_cluster import remember
 from tests.journeys.commands import run
 
 pytestmark = pytest.mark.slow

@@ -9,7 +9,7 @@ import pandas as pd
 import pytest
 
 import coe
-from coe.data.records import as_dicts
+from coe.io.data.records import as_dicts
 
 FEATURES = [
     "Type",

@@ -8,12 +8,12 @@ from dataclasses import replace
 import pytest
 
 import coe
-from coe.cluster.labels import NODE_TYPE_LABEL
-from coe.cluster.nodes import NODE_ID_LABEL, living
+from coe.deploy.services.deployable import deployable
+from coe.deploy.up import target_nodes, this_machine
 from coe.errors import Unavailable
-from coe.project.classifiers.deployable import deployable
-from coe.project.classifiers.serve import target_nodes, this_machine
-from tests.cluster.nodes_case import node
+from coe.serving.cluster.labels import NODE_TYPE_LABEL
+from coe.serving.cluster.nodes import NODE_ID_LABEL, living
+from tests.serving.cluster.nodes_case import node
 from tests.support.gpu_project import write_gpu_project
 from tests.support.nvidia_smi import install_gpus
 

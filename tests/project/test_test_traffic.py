@@ -10,16 +10,16 @@ import pytest
 
 import coe
 from benchmarks.classifiers.virtual_service import VirtualService, write_project
+from coe.deploy.retraining.incumbent import Incumbent
+from coe.deploy.retraining.observing import served_hours
+from coe.deploy.retraining.replayed_rows import without_replayed_rows
+from coe.deploy.services.on_cluster import remember
+from coe.deploy.up.load_test import _requests
 from coe.ledger import LedgerReader
 from coe.ledger.input_sample import InputFormat, Reservoir, SampledInput
-from coe.project.classifiers.live.incumbent import Incumbent
-from coe.project.classifiers.live.observing import served_hours
-from coe.project.classifiers.live.replayed_rows import without_replayed_rows
-from coe.project.classifiers.serve.load_test import _requests
+from coe.ledger.report.sums.ledger_totals import added_up
+from coe.opening import kind_of
 from coe.project.load.ledger import read_ledger_series
-from coe.project.on_cluster import remember
-from coe.project.opening import kind_of
-from coe.report.sums.ledger_totals import added_up
 from tests.journeys.commands import run
 
 pytestmark = pytest.mark.slow

@@ -5,8 +5,8 @@ from __future__ import annotations
 import pytest
 
 from coe.cost.own_machines import GpuGroup
-from coe.project.classifiers.check.plan_text import plan_summary
-from coe.project.classifiers.serve.local_plan import on_this_machine
+from coe.project.check.plan_text import plan_summary
+from coe.project.local_plan import on_this_machine
 from coe.types import ApiPrice
 from tests.support.fleet_case import aws_plan, gcp_plan
 

@@ -22,8 +22,8 @@ import coe
 from coe.errors import InvalidInput
 from coe.members.base import make_runner
 from coe.members.scores import ScoreCut, model_scores
-from coe.students.recipe import TrainingSet
-from coe.students.word_overlap import WordOverlap
+from coe.members.students.recipe import TrainingSet
+from coe.members.students.word_overlap import WordOverlap
 from coe.types.pool import Column
 
 pytestmark = pytest.mark.slow

@@ -16,8 +16,8 @@ from coe.cascade.certificates import verify_certificate
 from coe.cascade.counts import PairedCounts, required_labels
 from coe.cascade.time_blocks import block_upper_bound
 from coe.errors import InvalidInput
-from coe.storage.files import read_predictions, write_predictions
-from coe.students.row_division import training_mask
+from coe.io.storage.files import read_predictions, write_predictions
+from coe.members.students.row_division import training_mask
 
 MODELS = """
 import numpy as np

@@ -13,12 +13,12 @@ from numpy.typing import NDArray
 
 import coe
 from coe.cost.estimate import CoreTimes
+from coe.cost.money import usd_range
 from coe.errors import Infeasible
+from coe.io.storage import files
 from coe.members.code import fingerprint
-from coe.profiling.timing_sample import lengths
-from coe.project.classifiers.stages import timings
-from coe.report.money import usd_range
-from coe.storage import files
+from coe.members.profiling.timing_sample import lengths
+from coe.project.stages import timings
 from coe.types import BatchTiming, Member, Pool, Profile, Profiles
 from coe.types.runner_traits import TRAITS
 from coe.types.sizes import WorkBySize
@@ -90,7 +90,7 @@ def measured(opened: coe.Project, accelerator: str, row_s: float) -> Profile:
 def measure(opened: coe.Project, monkeypatch: pytest.MonkeyPatch, row_s: dict[str, float]) -> Profiles:
     """`coe plan --measure` on a cluster with these seconds per row."""
     profiles = Profiles(profiles=tuple(measured(opened, *each) for each in row_s.items()))
-    monkeypatch.setattr("coe.deploy.profile.profile_members", lambda *_, **__: profiles)
+    monkeypatch.setattr("coe.serving.cluster.profile.profile_members", lambda *_, **__: profiles)
     return opened.measure("a cluster")
 
 

@@ -14,17 +14,17 @@ import transformers
 
 import coe
 from coe.cost.window_limits import served_token_limits
-from coe.deploy.deployment_packages import file_references
 from coe.errors import InvalidInput
 from coe.members.base import make_runner
 from coe.members.hub.tokenizing import MAX_WINDOWS
 from coe.members.label_scores import SetCodec
 from coe.members.runners.encoder_runner import HEAD, TABLE, save_tokenizer
 from coe.members.token_limits import LengthGuard
-from coe.project.classifiers.stages.long_texts import window_limit_notes
+from coe.project.stages.long_texts import window_limit_notes
 from coe.router.balancing import ROUTER
 from coe.router.queries import MemberReply
 from coe.serving.active_plan import ActivePlan
+from coe.serving.cluster.deployment_packages import file_references
 from coe.serving.http.text_counts import LONG_TEXTS
 from coe.serving.surroundings import ModelAccess
 from coe.types import Member, Pool

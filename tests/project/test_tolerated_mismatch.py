@@ -6,7 +6,7 @@ import pytest
 
 from coe.errors import InvalidInput, Problem
 from coe.project.cache import ProjectCache, digest
-from coe.project.classifiers.stages import hub_models
+from coe.project.stages import hub_models
 from coe.types import Member, Pool
 
 

@@ -5,15 +5,15 @@ import itertools
 import pytest
 
 import coe
-from coe.cluster.deployment_names import SEPARATOR
-from coe.cluster.nodes import AnyNode
 from coe.deploy import blueprint as blueprints
 from coe.deploy.rolling_update import replaces_replicas
-from coe.project.classifiers.deployable import deployable
-from coe.project.classifiers.serve.check_samples import sample_files
-from coe.project.classifiers.serve.serve_config import project_digests
+from coe.deploy.services.deployable import deployable
+from coe.deploy.up.check_samples import sample_files
+from coe.deploy.up.serve_config import project_digests
 from coe.serving.app import CascadeArgs
-from coe.utils.private_api import build_app
+from coe.serving.cluster.deployment_names import SEPARATOR
+from coe.serving.cluster.nodes import AnyNode
+from coe.serving.cluster.private_api import build_app
 from tests.journeys.commands import run
 from tests.journeys.measurements import fixed_measurements
 from tests.project.test_data_stays_home import sample_live_queries, write_project

@@ -10,13 +10,13 @@ import pytest
 
 import coe
 from benchmarks.classifiers.virtual_service import write_project
-from coe.deploy import reachability
+from coe.deploy.retraining import observing
+from coe.deploy.services import on_cluster
 from coe.errors import Unavailable
-from coe.project import on_cluster
-from coe.project.classifiers.live import observing
+from coe.io.storage import files
 from coe.project.layout import STATE
 from coe.project.running import RunningService
-from coe.storage import files
+from coe.serving.cluster import reachability
 
 pytestmark = pytest.mark.slow
 

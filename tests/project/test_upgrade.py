@@ -9,7 +9,7 @@ from pathlib import Path
 import pytest
 
 import coe
-from coe.project.classifiers.stages.error_budget import LOOKS_FILE
+from coe.project.stages.error_budget import LOOKS_FILE
 from tests.gateway.provider_case import Provider, running
 from tests.project.caching_case import ROWS, asked, steps_of, train, write
 from tests.project.hosted_projects import FILE

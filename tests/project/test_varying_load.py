@@ -8,10 +8,10 @@ import numpy as np
 import pytest
 
 import coe
-from coe.report.money import dollars
-from coe.report.views.plan_plot import plan_plot
+from coe.cost.money import dollars
+from coe.placement.diff import diff
+from coe.placement.plan_plot import plan_plot
 from coe.router.scaling import target_utilization
-from coe.scheduler.diff import diff
 from tests.support.starter_case import write_quick_starter
 
 pytestmark = pytest.mark.slow

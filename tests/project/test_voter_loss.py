@@ -12,8 +12,9 @@ import coe
 from benchmarks.service import voter_loss
 from benchmarks.service.voter_loss import LOAD_PER_S, VOTERS
 from coe.ledger import LedgerReader
-from coe.planner.packing import pack_nodes
-from coe.report.summarise import summarise
+from coe.ledger.report.summarise import summarise
+from coe.placement.simulator.virtual_clock import run_virtually
+from coe.placement.solver.packing import pack_nodes
 from coe.router.queries import MemberReply
 from coe.router.scaling import replica_bounds
 from coe.serving.active_plan import ActivePlan
@@ -21,7 +22,6 @@ from coe.serving.http.predict_api import answer_body
 from coe.serving.http.request_codecs import answer_lines
 from coe.serving.router_config import RouterSettings
 from coe.serving.surroundings import ModelAccess
-from coe.simulator.virtual_clock import run_virtually
 from coe.types import Scaling
 from coe.types.records import Answer
 

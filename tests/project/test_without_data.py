@@ -9,14 +9,14 @@ import ray
 import yaml
 
 import coe
-from coe.cluster.nodes import AnyNode
+from coe.deploy.services.deployable import deployable
+from coe.deploy.up import deployment, verification
+from coe.deploy.up.entrance import Entrance
+from coe.deploy.up.target_nodes import Target
+from coe.io.storage import files
 from coe.members import code_pickles
-from coe.project.classifiers.deployable import deployable
-from coe.project.classifiers.serve import deployment, verification
-from coe.project.classifiers.serve.entrance import Entrance
-from coe.project.classifiers.serve.target_nodes import Target
-from coe.project.opening import kind_of
-from coe.storage import files
+from coe.opening import kind_of
+from coe.serving.cluster.nodes import AnyNode
 from tests.journeys.commands import attempt
 from tests.journeys.measurements import fixed_measurements
 from tests.project.stand_in_cluster import ADDRESS, StandInCluster

@@ -14,9 +14,9 @@ import yaml
 import coe
 from coe.cascade.evaluate import route
 from coe.cli.main import run
+from coe.deploy.up.up import up
 from coe.errors import CannotCertify, Infeasible, InvalidInput
-from coe.project.classifiers.keys.placement_key import plan_as_yaml
-from coe.project.classifiers.serve.up import up
+from coe.project.keys.placement_key import plan_as_yaml
 
 pytestmark = pytest.mark.slow
 
@@ -93,7 +93,7 @@ def test_explicit_cascade_is_certified_and_planned_unchanged(folder: Path) -> No
     ],
 )
 def test_every_form_of_answer_if_is_parsed_and_printed(folder: Path, first: dict, gate: tuple) -> None:
-    from coe.project.classifiers.keys.cascade_key import cascade_entries
+    from coe.project.keys.cascade_key import cascade_entries
 
     (cascade,) = project(folder, cascade=[first, "large"]).cascades()
     assert (cascade.tiers[0].rule, cascade.tiers[0].quorum, cascade.tiers[0].threshold) == gate

@@ -13,9 +13,9 @@ import pytest
 from pydantic import BaseModel
 
 import coe
-from coe.project.classifiers.check.result import Check
-from coe.simulator.figures import Simulated
-from coe.storage.moved_modules import MODULES, RENAMED
+from coe.placement.simulator.figures import Simulated
+from coe.project.check.result import Check
+from coe.utils.moved_modules import MODULES, RENAMED
 from tests.support.fleet_case import aws_plan
 
 

@@ -13,13 +13,13 @@ import yaml
 
 import coe
 from coe.cost.estimate import CoreTimes
+from coe.deploy.services import bills
 from coe.errors import InvalidInput
+from coe.gateway.project import bills as gateway_bills
+from coe.io.storage import files
+from coe.io.storage.files import KINDS, LAZY_KINDS
 from coe.ledger import LedgerReader, plans_in, read_ledger
-from coe.project.classifiers import bills
-from coe.project.gateway import bills as gateway_bills
-from coe.report.summarise import summarise
-from coe.storage import files
-from coe.storage.files import KINDS, LAZY_KINDS
+from coe.ledger.report.summarise import summarise
 from coe.types import Front, Looks, Member, Plan
 from coe.types.records import Answer
 from coe.types.tables import PredictionTable
@@ -97,7 +97,7 @@ def test_an_upgrade_that_confirms_the_timings_asks_no_labels_again(
         seconds = {size: 1.1 * s for size, s in stored[member.name].seconds.items()}
         return stored[member.name].model_copy(update={"seconds": seconds})
 
-    monkeypatch.setattr("coe.project.classifiers.stages.timings.core_times", a_little_slower)
+    monkeypatch.setattr("coe.project.stages.timings.core_times", a_little_slower)
     now = points.plan()
     assert coe.read(points.cache.path("looks.yaml")) == before
     assert now.cascade.members == planned.cascade.members

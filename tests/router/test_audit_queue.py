@@ -9,13 +9,13 @@ import numpy as np
 import pytest
 
 from coe.cascade.evaluate import route
-from coe.report.sums.audits import AuditSums
+from coe.ledger.report.sums.audits import AuditSums
+from coe.placement.simulator.virtual_clock import run_virtually
 from coe.router.audit_queue import AuditQueue
 from coe.router.audits import AuditSampler
 from coe.router.context import RouterContext
 from coe.router.core import RouterCore
 from coe.router.queries import MemberReply, Query
-from coe.simulator.virtual_clock import run_virtually
 from coe.types import Audits, Cascade, Placement, Plan, Tier
 from coe.types.records import Answer, Audit, BatchRun, Record
 from coe.types.tables import PredictionTable

@@ -10,7 +10,7 @@ from hypothesis import given, settings
 from hypothesis import strategies as st
 
 from coe.errors import InvalidInput
-from coe.report.sums.audits import Audited, AuditSums, audited
+from coe.ledger.report.sums.audits import Audited, AuditSums, audited
 from coe.router.audits import AuditBudget, AuditSampler, alert_threshold, certified_rate, usd_per_audit
 from coe.types import Audits, Cascade, Claim, Tier
 from coe.types.records import Answer, Audit, Auditing, BatchRun, Record

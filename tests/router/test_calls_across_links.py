@@ -7,10 +7,10 @@ import asyncio
 import numpy as np
 import pytest
 
+from coe.placement.simulator.virtual_clock import run_virtually
 from coe.router.context import RouterContext
 from coe.router.core import RouterCore
 from coe.router.queries import MemberReply, Overloaded
-from coe.simulator.virtual_clock import run_virtually
 from coe.types import Cascade, Placement, Tier
 from coe.types.records import Answer, Record
 

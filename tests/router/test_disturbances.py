@@ -9,9 +9,9 @@ import numpy as np
 import pytest
 
 from benchmarks.service.disturbances.virtual import TABLE, Disturbance, serve, with_workload
+from coe.ledger.report.summarise import summarise
+from coe.ledger.report.views.text import render_text
 from coe.ledger.summing import Tally
-from coe.report.summarise import summarise
-from coe.report.views.text import render_text
 from coe.router.queries import Overloaded
 from coe.serving.http.protocol import answer_headers, rejection_headers
 from coe.types import Cascade, Tier

@@ -10,13 +10,13 @@ from typing import Any
 import numpy as np
 import pytest
 
+from coe.placement.simulator.virtual_clock import run_virtually
 from coe.router.audit_queue import is_audit_call
 from coe.router.audits import AuditSampler
 from coe.router.context import RouterContext
 from coe.router.core import RouterCore
 from coe.router.queries import MemberReply, Overloaded
 from coe.router.work import SHORT_LENGTH
-from coe.simulator.virtual_clock import run_virtually
 from coe.types import Audits, Cascade, Placement, Tier
 from coe.types.records import Answer, Audit, BatchRun, Record
 from coe.types.sizes import SizeCurve

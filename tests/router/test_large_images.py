@@ -8,8 +8,8 @@ from typing import Any
 import numpy as np
 import pytest
 
+from coe.placement.simulator.virtual_clock import run_virtually
 from coe.router.queries import MemberReply, Overloaded, TooMuchWork, Unanswered, Withdrawn
-from coe.simulator.virtual_clock import run_virtually
 from coe.types import Cascade, Placement, Tier
 from coe.types.records import Answer
 from tests.support.core_case import Service, placement, running

@@ -9,10 +9,10 @@ import pytest
 
 from coe.cascade.evaluate import route
 from coe.cascade.reduced import reduced_path
+from coe.placement.simulator.virtual_clock import run_virtually
 from coe.router.demand import DemandMeter
 from coe.router.outages import MEMORY_S
 from coe.router.queries import Overloaded, Unanswered
-from coe.simulator.virtual_clock import run_virtually
 from coe.types import Cascade, Tier
 from coe.types.outages import VoterOutage
 from tests.support import factories

@@ -5,12 +5,12 @@ from __future__ import annotations
 import asyncio
 import random
 
+from coe.placement.simulator.machines import Machines
+from coe.placement.simulator.stations import Station
+from coe.placement.simulator.virtual_clock import run_virtually
 from coe.router.preemption import Gpu, Resident, competing_gaps, misleading_gaps, moves_to_fit
-from coe.simulator.machines import Machines
-from coe.simulator.stations import Station
-from coe.simulator.virtual_clock import run_virtually
 from coe.types import Scenario
-from tests.planner.shared_nodes_case import make_plan
+from tests.placement.solver.shared_nodes_case import make_plan
 from tests.support import factories
 
 SHARES = (1.0, 0.875, 0.75, 0.625, 0.5, 0.25, 0.125)

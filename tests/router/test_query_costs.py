@@ -8,10 +8,10 @@ from collections.abc import Sequence
 import numpy as np
 import pytest
 
+from coe.placement.simulator.virtual_clock import run_virtually
 from coe.router.context import RouterContext
 from coe.router.core import RouterCore
 from coe.router.queries import Answers, CostTracker, MemberReply, Query
-from coe.simulator.virtual_clock import run_virtually
 from coe.types import Placement
 from coe.types.records import Answer, BatchRun, Record
 from tests.support import factories

@@ -7,10 +7,10 @@ from hypothesis import strategies as st
 from pydantic import ValidationError
 
 from coe.cost.peaks import peak_load
-from coe.deploy.node_groups import node_groups
 from coe.project.file import ProjectFile
 from coe.router.demand import DemandMeter, FullBatchTime
 from coe.router.scaling import Bounds, ReplicaPolicy, Sizing, node_bounds, replica_bounds, replicas_for_load
+from coe.serving.cluster.node_groups import node_groups
 from coe.types import Scaling
 from tests.support.fleet_case import aws_plan, shared_router_plan, snapshot
 

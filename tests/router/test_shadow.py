@@ -8,11 +8,11 @@ import pytest
 
 from coe.cascade.audit_forecast import disagreement_bound
 from coe.cascade.evaluate import route
+from coe.placement.simulator.virtual_clock import run_virtually
 from coe.router.context import RouterContext
 from coe.router.core import RouterCore
 from coe.router.queries import MemberReply, Unanswered
 from coe.serving.http.protocol import answer_headers
-from coe.simulator.virtual_clock import run_virtually
 from coe.types import Cascade, Placement, Tier
 from coe.types.cascades import ProbabilityScale
 from coe.types.records import Audit

@@ -5,8 +5,8 @@ import itertools
 
 import pytest
 
+from coe.placement.simulator.virtual_clock import run_virtually
 from coe.router.suspects import MEMORY_S
-from coe.simulator.virtual_clock import run_virtually
 from coe.types import Cascade, Tier
 from tests.support.core_case import Service, placement, running
 

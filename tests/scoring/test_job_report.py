@@ -6,7 +6,7 @@ import pytest
 from pyarrow import parquet
 
 from coe.cli.main import run
-from coe.report.formatting import usd
+from coe.cost.formatting import usd
 from tests.scoring import case
 
 pytestmark = pytest.mark.slow

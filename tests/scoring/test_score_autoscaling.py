@@ -7,7 +7,7 @@ from pathlib import Path
 
 import pytest
 
-from coe.cluster.labels import NODE_TYPE_LABEL
+from coe.serving.cluster.labels import NODE_TYPE_LABEL
 from tests.scoring import case
 from tests.support.autoscaling_cluster import autoscaling_cluster, node_group
 

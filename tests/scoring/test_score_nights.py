@@ -12,7 +12,7 @@ import pytest
 from pyarrow import parquet
 
 import coe
-from coe.llm.base_url import OpenAIAddress
+from coe.io.llm.base_url import OpenAIAddress
 from tests.scoring.hosted_case import (
     OPTIONS,
     REPEATS,

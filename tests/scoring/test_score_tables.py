@@ -18,9 +18,9 @@ from pyarrow import parquet
 
 import coe
 from coe.cli.main import run
-from coe.data import arrow_columns, parts
-from coe.project.classifiers.scoring import table_sample
+from coe.io.data import arrow_columns, parts
 from coe.scoring import result_file
+from coe.scoring.jobs import table_sample
 from tests.scoring import case
 from tests.scoring.case import FLAGS, OPTIONS, write_parts
 
@@ -97,7 +97,7 @@ def test_partition_values_and_file_names_are_copied_as_they_are_written():
 )
 def test_ids_from_json_lines_keep_their_values(first, last, expected, monkeypatch):
     monkeypatch.setattr(parts, "MAX_BLOCK_CHARS", 1)
-    monkeypatch.setattr("coe.data.data_file.CHUNK_CHARS", 1000)
+    monkeypatch.setattr("coe.io.data.data_file.CHUNK_CHARS", 1000)
     rows = [row | {"review_id": first} for row in ROWS.to_pylist()]
     rows[-1]["review_id"] = last
     write_json_lines("t.jsonl", rows)
@@ -309,7 +309,7 @@ def test_two_jobs_do_not_replace_each_others_output():
 SAMPLE_WITH_SMALL_BLOCKS = """
 import sys, tracemalloc
 import numpy as np
-from coe.data import data_file, parts
+from coe.io.data import data_file, parts
 from coe.scoring.source import TableSource
 
 parts.MAX_BLOCK_CHARS, data_file.CHUNK_CHARS = 2**14, 2**12

@@ -14,14 +14,14 @@ from typing import Any
 
 import pytest
 
-from coe.deploy import local_cluster
-from coe.deploy.applications import start_serve
 from coe.deploy.build import APPLICATION, grpc_options
-from coe.deploy.connection import connect, connected
-from coe.deploy.local_cluster import ClusterState, free_port
-from coe.deploy.service import wait_until_ready
+from coe.serving.cluster import local_cluster
+from coe.serving.cluster.applications import start_serve
+from coe.serving.cluster.connection import connect, connected
+from coe.serving.cluster.local_cluster import ClusterState, free_port
+from coe.serving.cluster.private_api import stop_long_polls
+from coe.serving.cluster.service import wait_until_ready
 from coe.types import Fleet, FleetNode, Offer
-from coe.utils.private_api import stop_long_polls
 
 DAY = "2026-08-01"
 

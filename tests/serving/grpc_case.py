@@ -11,11 +11,11 @@ from contextlib import contextmanager
 
 import grpc
 
+from coe.io.web.access import AccessPolicy
 from coe.serving.http.protocol import Service
 from coe.serving.http.v2.messages import add_servicer
 from coe.serving.http.v2.rpc import V2Methods, V2Rpc
 from coe.types import Access
-from coe.web.access import AccessPolicy
 from tests.serving.web_case import FakeRouter, planned
 
 

@@ -14,11 +14,12 @@ from ray import serve
 
 from benchmarks.service.updates.outcomes import simulate
 from benchmarks.service.updates.pairs import drawn_pair
-from coe.deploy import applications, rolling_update, service
-from coe.deploy.connection import connected
+from coe.deploy import rolling_update
 from coe.router.balancing import ROUTER
-from coe.utils.private_api import replica_counts, with_version
-from coe.utils.private_controller import deployment_replicas
+from coe.serving.cluster import applications, service
+from coe.serving.cluster.connection import connected
+from coe.serving.cluster.private_api import replica_counts, with_version
+from coe.serving.cluster.private_controller import deployment_replicas
 from tests.serving.service_case import wait_until
 
 MODEL_RUNS = 100

@@ -8,7 +8,7 @@ from contextlib import contextmanager
 
 import numpy as np
 
-from coe.report.sums.audits import Audited
+from coe.ledger.report.sums.audits import Audited
 from coe.router.queries import Unanswered
 from coe.serving.http.protocol import Service
 from coe.serving.http.web import application

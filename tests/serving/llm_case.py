@@ -13,7 +13,7 @@ from pathlib import Path
 
 import httpx
 
-from coe.deploy.local_cluster import free_port
+from coe.serving.cluster.local_cluster import free_port
 from tests.members.hub_case import downloaded
 
 START_S = 120.0

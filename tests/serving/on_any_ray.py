@@ -12,8 +12,8 @@ import pytest
 import yaml
 from packaging.version import Version
 
-from coe.deploy.local_cluster import free_port
-from coe.utils import capabilities
+from coe.serving.cluster import capabilities
+from coe.serving.cluster.local_cluster import free_port
 from tests.support.stock_cluster import HTTP_OPTIONS, LEAN, START_NODE, TIMEOUT_S, stock_cluster
 
 pytestmark = pytest.mark.serving

@@ -12,7 +12,7 @@ from collections.abc import Iterator
 from contextlib import ExitStack, contextmanager
 from pathlib import Path
 
-from coe.deploy.local_cluster import free_port
+from coe.serving.cluster.local_cluster import free_port
 from docs import examples
 from tests.support.stock_cluster import BIN, BUSY_MACHINE, LEAN, TIMEOUT_S, stock_cluster
 

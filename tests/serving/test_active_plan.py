@@ -11,17 +11,17 @@ import pytest
 
 from coe.errors import InvalidInput
 from coe.ledger import read_ledger
-from coe.report.summarise import summarise
-from coe.report.sums.running_totals import HOUR_S
-from coe.report.views.html import render_html
-from coe.report.views.text import render_text
+from coe.ledger.report.summarise import summarise
+from coe.ledger.report.sums.running_totals import HOUR_S
+from coe.ledger.report.views.html import render_html
+from coe.ledger.report.views.text import render_text
+from coe.placement.simulator.virtual_clock import run_virtually
 from coe.router.audits import AuditSampler
 from coe.router.queries import MemberReply, Overloaded
 from coe.serving.active_plan import ActivePlan
 from coe.serving.router_config import RouterSettings
 from coe.serving.surroundings import ClusterView, ModelAccess
 from coe.serving.transport import MemberError
-from coe.simulator.virtual_clock import run_virtually
 from coe.types import Audits, Placement, Plan
 from coe.types.records import Answer, Audit, Auditing, BatchRun, NodeSpan
 from tests.serving.active_plan_case import AUDITS, member, quick

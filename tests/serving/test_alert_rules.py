@@ -10,16 +10,16 @@ from typing import get_args
 import pytest
 
 from coe.gateway.metrics import METRICS as GATEWAY_METRICS
-from coe.report.live.types import Alert, AlertKind
-from coe.report.live.view import live_view
-from coe.report.sums.running_totals import RunningTotals
+from coe.io.web.prometheus import as_text, families
+from coe.ledger.report.live.types import Alert, AlertKind
+from coe.ledger.report.live.view import live_view
+from coe.ledger.report.sums.running_totals import RunningTotals
 from coe.serving.http.metrics import exposition, fleet_exposition
 from coe.serving.pending_alerts import OverdueReplicas
 from coe.types import MISSING_VOTE
 from coe.types.records import Answer
 from coe.types.shift import ShiftStatus
 from coe.types.sums import RouterFacts
-from coe.web.prometheus import as_text, families
 from tests.serving.live_case import AUDITS
 from tests.support import report_case as case
 

@@ -6,10 +6,10 @@ import pytest
 import yaml
 
 from benchmarks.service.disturbances.virtual import with_workload
-from coe.cluster.nodes import HEAD, AnyNode, Matching
+from coe.io.storage import files
 from coe.serving import app
 from coe.serving.app import CascadeArgs, build
-from coe.storage import files
+from coe.serving.cluster.nodes import HEAD, AnyNode, Matching
 from coe.types import Plan, Scaling
 from coe.types.pool import Column
 from tests.serving.test_hosted import planned

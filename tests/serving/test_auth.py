@@ -19,17 +19,17 @@ from starlette.types import Message
 
 from coe.cascade.evaluate import route
 from coe.cli.main import run
-from coe.data.dataset import DataSet
 from coe.deploy.build import serve_config
+from coe.deploy.up.load_test import drive
 from coe.errors import InvalidInput, Unavailable
-from coe.project.classifiers.serve.load_test import drive
+from coe.io.data.dataset import DataSet
+from coe.io.storage import files
+from coe.io.web.limits import CLIENTS_KEPT
+from coe.io.web.rate_limiter import RateLimiter
+from coe.io.web.tokens import TokenList, new_token, token_entry
 from coe.serving.app import CascadeArgs
 from coe.serving.http.protocol import TooLarge, TooSlow, body_within
-from coe.storage import files
 from coe.types import Access, BearerTokens, Member
-from coe.web.limits import CLIENTS_KEPT
-from coe.web.rate_limiter import RateLimiter
-from coe.web.tokens import TokenList, new_token, token_entry
 from tests.serving.web_case import NAME, TABLE, item, items, planned, served
 
 OPEN = ("/healthz", "/readyz", "/v2/health/live", "/v2/health/ready")

@@ -19,12 +19,12 @@ import pytest
 import yaml
 
 import coe
-from coe.cluster.spot_notice import INSTANCE_ENV
-from coe.deploy.local_cluster import free_port
 from coe.deploy.manifests.launcher import SPOT_LOG, watch_spot_notice
-from coe.deploy.node_groups import FOLDER
-from coe.project.classifiers.serve.serve_config import write_cluster_files
-from coe.simulator.router_run import run_routers
+from coe.deploy.up.serve_config import write_cluster_files
+from coe.placement.simulator.router_run import run_routers
+from coe.serving.cluster.local_cluster import free_port
+from coe.serving.cluster.node_groups import FOLDER
+from coe.serving.cluster.spot_notice import INSTANCE_ENV
 from coe.types import Scenario
 from tests.serving.autoscaler_case import HIGH_PER_S, L4, LOW_PER_S, T4, TIMEOUT_S, Client, wait_for, write_project
 from tests.support.autoscaling_cluster import HEAD, ROOT, AutoscalingCluster, autoscaling_cluster

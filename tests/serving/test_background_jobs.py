@@ -6,13 +6,13 @@ import numpy as np
 import pytest
 
 from coe.ledger import read_ledger
+from coe.placement.simulator.virtual_clock import run_virtually
 from coe.router.tier import TierQueue
 from coe.serving.active_plan import ActivePlan
 from coe.serving.background_jobs import RECOVERY_S, RESTART_DELAY_S, BackgroundJob, JobSupervisor
 from coe.serving.recorder import Recorder
 from coe.serving.router_config import RouterSettings
 from coe.serving.surroundings import ModelAccess
-from coe.simulator.virtual_clock import run_virtually
 from coe.types.records import Answer
 from tests.serving.active_plan_case import member, quick
 from tests.support import report_case

@@ -12,11 +12,11 @@ from ray.serve.context import _get_global_client
 from ray.serve.schema import ServeDeploySchema
 
 import coe
-from coe.deploy.applications import applications, end
-from coe.deploy.package import publish
+from coe.deploy.services import shutdown
 from coe.errors import Unavailable
-from coe.project import shutdown
-from coe.project.opening import kind_of
+from coe.opening import kind_of
+from coe.serving.cluster.applications import applications, end
+from coe.serving.cluster.package import publish
 from coe.serving.replica_discovery import running_replicas
 from tests.gateway.gateway_case import wait_until
 from tests.gateway.provider_case import Provider, running

@@ -10,18 +10,18 @@ from pathlib import Path
 import numpy as np
 import pytest
 
+from coe.io.web.clock import steady
 from coe.ledger import read_ledger
-from coe.report.summarise import summarise
-from coe.report.views.text import render_text
+from coe.ledger.report.summarise import summarise
+from coe.ledger.report.views.text import render_text
+from coe.placement.simulator.virtual_clock import run_virtually
 from coe.router.queries import MemberReply
 from coe.serving.active_plan import ActivePlan
 from coe.serving.recorder import Recorder, drop_dead_nodes
 from coe.serving.router_config import RouterSettings
 from coe.serving.surroundings import ModelAccess
-from coe.simulator.virtual_clock import run_virtually
 from coe.types import Placement, Plan
 from coe.types.records import NodeSpan, Record
-from coe.web.clock import steady
 from tests.support import hosted_case
 from tests.support import report_case as case
 from tests.support.skips import needs_linux
@@ -158,8 +158,9 @@ def hosted_plan() -> Plan:
 
 
 def test_only_logs_and_clients_see_the_wall_clock() -> None:
-    """Whatever is measured or billed goes by `coe.web.clock`."""
-    shown = {"web/clock.py", "web/access_log.py", "serving/http/openai_api.py"}
-    paths = [path for package in ("serving", "web") for path in (ROOT / "coe" / package).rglob("*.py")]
+    """Whatever is measured or billed goes by `coe.io.web.clock`."""
+    shown = {"io/web/clock.py", "io/web/access_log.py", "serving/http/openai_api.py"}
+    paths = [path for package in ("serving", "io/web") for path in (ROOT / "coe" / package).rglob("*.py")]
+    paths = [path for path in paths if "cluster" not in path.parts]
     found = {str(p.relative_to(ROOT / "coe")) for p in paths if "time.time" in p.read_text(encoding="utf-8")}
     assert found == shown

@@ -8,12 +8,12 @@ import pickle
 import pytest
 from starlette.datastructures import Headers
 
+from coe.io.storage import files
+from coe.io.web.tokens import token_entry
 from coe.serving.http.bound_pages import PAGES, fetch_page
 from coe.serving.http.protocol import Service
 from coe.serving.http.web import application
-from coe.storage import files
 from coe.types import Access, BearerTokens
-from coe.web.tokens import token_entry
 from tests.serving.live_case import watch
 
 

@@ -9,7 +9,7 @@ from pathlib import Path
 import pytest
 import yaml
 
-from coe.deploy.local_cluster import free_port
+from coe.serving.cluster.local_cluster import free_port
 from tests.serving.service_case import wait_until
 from tests.serving.sleeping_case import placed, read_loads, servers, traffic, write_model, write_project
 

@@ -12,11 +12,11 @@ from typing import Any
 
 import pytest
 
-from coe.cluster.labels import replica_options
-from coe.deploy import local_cluster
-from coe.deploy.local_cluster import ClusterState, NodeProcess
 from coe.errors import Unavailable
-from coe.storage import files
+from coe.io.storage import files
+from coe.serving.cluster import local_cluster
+from coe.serving.cluster.labels import replica_options
+from coe.serving.cluster.local_cluster import ClusterState, NodeProcess
 from coe.types import Fleet
 
 

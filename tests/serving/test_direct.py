@@ -17,6 +17,10 @@ from urllib.parse import quote
 import pytest
 import uvloop
 
+from coe.io.storage import files
+from coe.io.web.access import AccessPolicy
+from coe.io.web.load import request_bytes
+from coe.io.web.tokens import token_entry
 from coe.ledger import LedgerReader
 from coe.router.queries import Answers, Overloaded, QueryCost
 from coe.serving.active_plan import ActivePlan
@@ -24,12 +28,8 @@ from coe.serving.http.protocol import answer_headers
 from coe.serving.http.request_codecs import answer_lines
 from coe.serving.router_config import RouterSettings
 from coe.serving.surroundings import ModelAccess
-from coe.storage import files
 from coe.types import Access, BearerTokens
 from coe.types.records import Answer
-from coe.web.access import AccessPolicy
-from coe.web.load import request_bytes
-from coe.web.tokens import token_entry
 from tests.serving.web_case import FakeRouter, Served, item, planned, served
 
 NOT_PLAIN = "Content-Encoding: identity\r\n"

@@ -9,15 +9,16 @@ from pathlib import Path
 import pytest
 
 from coe.cli.main import run
-from coe.cluster.labels import SERVE_ENV
-from coe.cluster.pending import DeploymentState
-from coe.deploy import applications, doctor, served_plans
+from coe.deploy import doctor
 from coe.deploy.doctor import REQUIRED, DoctorReport, NodeReport, _findings_here, _findings_there, examine
-from coe.deploy.pending_replicas import PendingDeployment
-from coe.deploy.service import Rollout
+from coe.io.storage import files
 from coe.project.running import RunningService
 from coe.project.starter import write_starter
-from coe.storage import files
+from coe.serving.cluster import applications, served_plans
+from coe.serving.cluster.labels import SERVE_ENV
+from coe.serving.cluster.pending import DeploymentState
+from coe.serving.cluster.pending_replicas import PendingDeployment
+from coe.serving.cluster.service import Rollout
 from coe.utils.release import release_id
 from tests.project.stand_in_cluster import use_head_folder
 from tests.support import plan_case

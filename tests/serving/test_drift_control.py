@@ -12,14 +12,14 @@ import numpy as np
 import pytest
 
 import coe
-from coe.report.sums.audits import Audited
+from coe.ledger.report.sums.audits import Audited
+from coe.placement.simulator.virtual_clock import run_virtually
 from coe.router.audits import AuditSampler, usd_per_audit
 from coe.router.queries import MemberReply
 from coe.serving.active_plan import ActivePlan
 from coe.serving.drift_state import SAVE_INTERVAL_S, FolderStore
 from coe.serving.router_config import RouterSettings
 from coe.serving.surroundings import ClusterView, ModelAccess
-from coe.simulator.virtual_clock import run_virtually
 from coe.types import Audits, Member, Placement, Plan
 from coe.types.records import Answer
 from tests.serving.active_plan_case import quick

@@ -12,7 +12,7 @@ import numpy as np
 import pytest
 
 from benchmarks.classifiers.virtual_service import write_project
-from coe.deploy.local_cluster import free_port
+from coe.serving.cluster.local_cluster import free_port
 from tests.project.test_live_guarantee import DIFFERS, scores
 from tests.serving.service_case import edit, wait_until
 from tests.support.stock_cluster import HTTP_OPTIONS, StockCluster

@@ -18,15 +18,15 @@ from huggingface_hub.errors import HfHubHTTPError
 from PIL import Image
 from scipy.special import expit, logit
 
+from coe.io.storage import files
+from coe.io.web.tokens import new_token, token_entry
 from coe.members.scores import score_cut
 from coe.router.cold_start import ColdStart
 from coe.router.queries import MemberReply, Overloaded
-from coe.storage import files
 from coe.types import Access, BearerTokens, Placement
 from coe.types.clients import CATEGORIES, ClientSettings
 from coe.types.pool import Column
 from coe.types.records import Answer
-from coe.web.tokens import new_token, token_entry
 from tests.serving.moderation_case import SCORES, ModerationRouter, changed
 from tests.serving.web_case import TABLE, FakeRouter, Served, planned, served
 

@@ -4,7 +4,7 @@ import time
 
 import pytest
 
-from coe.deploy.local_cluster import free_port
+from coe.serving.cluster.local_cluster import free_port
 from tests.serving.service_case import wait_until
 from tests.serving.sleeping_case import replica_states, servers, traffic, write_project
 

@@ -11,13 +11,13 @@ from dataclasses import dataclass
 
 import pytest
 
-from coe.cluster.nodes import Node
+from coe.placement.simulator.virtual_clock import run_virtually
 from coe.router.balancing import ROUTER
 from coe.router.preemption import Resident
+from coe.serving.cluster.nodes import Node
+from coe.serving.cluster.private_controller import LeavingNodes
 from coe.serving.gpu_layout import GpuReservation, gpus_of
 from coe.serving.gpu_packing import START_S, GpuPacking, GpuUsage
-from coe.simulator.virtual_clock import run_virtually
-from coe.utils.private_controller import LeavingNodes
 from tests.support import report_case
 
 LOAD_S = 12

@@ -12,7 +12,7 @@ import psutil
 import pytest
 
 import coe
-from coe.deploy.local_cluster import free_port
+from coe.serving.cluster.local_cluster import free_port
 from tests.serving.service_case import wait_until
 from tests.support.gpu_project import write_gpu_project
 from tests.support.stock_cluster import HTTP_OPTIONS, START_NODE, stock_cluster

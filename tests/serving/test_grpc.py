@@ -23,13 +23,13 @@ from tritonclient.utils import InferenceServerException
 from coe.cascade.evaluate import route
 from coe.deploy.build import serve_config
 from coe.errors import InvalidInput
+from coe.io.storage import files
+from coe.io.web.tokens import token_entry
 from coe.router.queries import Overloaded
 from coe.serving.http.v2 import tensors as v2
 from coe.serving.http.v2.messages import CLASSES, MESSAGES, METHODS, SERVICE
 from coe.serving.http.v2.rpc import address_of, inference
-from coe.storage import files
 from coe.types import Access, BearerTokens
-from coe.web.tokens import token_entry
 from tests.serving.grpc_case import Served, served
 from tests.serving.web_case import NAME, SHAPE, TABLE, items, planned
 

@@ -16,7 +16,7 @@ from ray import serve
 from coe.cascade.evaluate import route
 from coe.deploy.build import APPLICATION, serve_config
 from coe.errors import InvalidInput, NotAnswered
-from coe.storage.files import to_yaml, write_predictions
+from coe.io.storage.files import to_yaml, write_predictions
 from coe.types import Access
 from coe.types.records import Answer, BatchRun
 from tests.serving.service_case import Live, settled, table_plan

@@ -19,17 +19,17 @@ from opentelemetry.sdk.trace.export.in_memory_span_exporter import InMemorySpanE
 from PIL import Image
 
 from coe.errors import InvalidInput, NotAnswered
+from coe.io.storage import files
+from coe.io.web.access import AccessPolicy
+from coe.io.web.tokens import token_entry
 from coe.router.queries import Overloaded
 from coe.serving.http.handle_api import HandleApi
 from coe.serving.http.protocol import Service
 from coe.serving.http.web import application
 from coe.serving.tracing import TracedHandleApi
-from coe.storage import files
 from coe.types import Access, BearerTokens
 from coe.types.pool import Column
 from coe.types.records import Answer
-from coe.web.access import AccessPolicy
-from coe.web.tokens import token_entry
 from tests.serving.web_case import FakeRouter, item, items, planned
 
 COLUMNS = (

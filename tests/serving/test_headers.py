@@ -4,10 +4,10 @@ from __future__ import annotations
 
 import pytest
 
+from coe.io.web.request_context import choose_request_id
 from coe.router.queries import Answers, QueryCost, Unanswered
 from coe.serving.http.protocol import answer_headers
 from coe.types.records import Answer
-from coe.web.request_context import choose_request_id
 
 
 def test_a_request_keeps_its_id() -> None:

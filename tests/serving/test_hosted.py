@@ -11,15 +11,15 @@ from typing import Any
 import numpy as np
 import pytest
 
-from coe.cluster.labels import NODE_TYPE_LABEL
 from coe.cost.fees import call_fee_usd
 from coe.errors import InvalidInput
+from coe.io.storage.files import read, write
+from coe.ledger.report.summarise import summarise
 from coe.members.base import RUNNERS, BatchReply
 from coe.members.fees import item_fees_usd
-from coe.report.summarise import summarise
 from coe.serving.app import MEMBER_QUEUE, CascadeArgs, build
+from coe.serving.cluster.labels import NODE_TYPE_LABEL
 from coe.serving.member import HostedReplica, MemberReplica
-from coe.storage.files import read, write
 from coe.types import Member, Plan, Pool
 from coe.types.records import NodeSpan
 from tests.support import hosted_case, plan_case

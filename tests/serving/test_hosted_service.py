@@ -13,12 +13,12 @@ import yaml
 
 from coe.cascade.evaluate import route
 from coe.cost.tokens import calls_usd
-from coe.data.dataset import DataSet
 from coe.deploy.build import serve_config
+from coe.deploy.up.load_test import drive
+from coe.io.data.dataset import DataSet
+from coe.io.storage.files import to_yaml, write_predictions
 from coe.ledger import read_ledger
-from coe.project.classifiers.serve.load_test import drive
-from coe.report.summarise import summarise
-from coe.storage.files import to_yaml, write_predictions
+from coe.ledger.report.summarise import summarise
 from coe.types import Access, ApiPrice, Fleet, Member, Plan, Pool, Profiles
 from coe.types.records import Answer, BatchRun
 from coe.types.tables import PredictionTable

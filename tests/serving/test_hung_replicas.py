@@ -9,7 +9,7 @@ import psutil
 import pytest
 import yaml
 
-from coe.deploy.local_cluster import free_port
+from coe.serving.cluster.local_cluster import free_port
 from tests.serving.service_case import wait_until
 from tests.support.stock_cluster import TIMEOUT_S
 

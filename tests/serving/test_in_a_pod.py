@@ -14,9 +14,9 @@ import pytest
 import yaml
 
 import coe
-from coe.deploy.local_cluster import JOINED, OBJECT_STORE_BYTES, free_port
-from coe.deploy.node_groups import FOLDER
-from coe.project.classifiers.serve.serve_config import write_cluster_files
+from coe.deploy.up.serve_config import write_cluster_files
+from coe.serving.cluster.local_cluster import JOINED, OBJECT_STORE_BYTES, free_port
+from coe.serving.cluster.node_groups import FOLDER
 from tests.serving.autoscaler_case import PROJECT, Client, write_project
 from tests.serving.service_case import wait_until
 from tests.support.autoscaling_cluster import HEAD, RAY, _environment

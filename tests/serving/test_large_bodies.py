@@ -10,10 +10,10 @@ import orjson
 import pytest
 
 from coe.errors import InvalidInput
+from coe.io.web.request_context import UniqueIds
 from coe.serving.http.large_bodies import LARGE_BYTES, BodyParser
 from coe.serving.http.predict_api import parsed_items
 from coe.serving.http.protocol import MAX_TEXT_CHARS, TooLarge, most_bytes
-from coe.web.request_context import UniqueIds
 from tests.support import factories
 
 NUMBERS = 100_000

@@ -8,8 +8,8 @@ import pytest
 from prometheus_client.parser import text_string_to_metric_families
 
 from coe.ledger import Ledger, LedgerLimits, LedgerReader, LedgerState
-from coe.report.summarise import gather, summarised
-from coe.report.views.text import render_text
+from coe.ledger.report.summarise import gather, summarised
+from coe.ledger.report.views.text import render_text
 from coe.serving.http.metrics import ledger_exposition, process_exposition
 from coe.serving.live_totals import LiveTotals
 from coe.types.records import NodeSpan

@@ -10,15 +10,15 @@ import httpx
 import pytest
 from prometheus_client.parser import text_string_to_metric_families
 
-from coe.report.live.types import LiveView
-from coe.report.summarise import summarise
-from coe.report.types import Report
-from coe.report.views.html import render_html
-from coe.storage import files
+from coe.io.storage import files
+from coe.io.web.static_page import page
+from coe.io.web.tokens import token_entry
+from coe.ledger.report.live.types import LiveView
+from coe.ledger.report.summarise import summarise
+from coe.ledger.report.types import Report
+from coe.ledger.report.views.html import render_html
 from coe.types import Access, BearerTokens, RouterPlacement, Tried
 from coe.types.base import significant
-from coe.web.static_page import page
-from coe.web.tokens import token_entry
 from tests.serving.live_case import AUDITS, UP_S, served, watch
 from tests.support import report_case as case
 from tests.support.browser import Look, browser

@@ -8,9 +8,9 @@ from unittest import mock
 import numpy as np
 import pytest
 
-from coe.cluster.labels import CPU_SHARE_ENV
 from coe.members.base import RUNNERS, BatchReply
 from coe.serving import member, watchdog
+from coe.serving.cluster.labels import CPU_SHARE_ENV
 from coe.serving.member import HostedReplica, MemberReplica
 from coe.serving.self_check_alerts import DEVICE
 from coe.types import Member, Pool

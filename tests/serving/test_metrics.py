@@ -18,16 +18,16 @@ from prometheus_client.parser import text_string_to_metric_families
 
 from coe.gateway.metrics import METRICS as GATEWAY_METRICS
 from coe.ledger import LedgerState
-from coe.report.live.view import live_view
-from coe.report.summarise import summarise
-from coe.report.sums.audits import Audited
-from coe.report.sums.running_totals import RunningTotals
+from coe.ledger.report.live.view import live_view
+from coe.ledger.report.summarise import summarise
+from coe.ledger.report.sums.audits import Audited
+from coe.ledger.report.sums.running_totals import RunningTotals
 from coe.serving.http import live_page
 from coe.serving.http.metrics import exposition, fleet_exposition, ledger_exposition, merged
 from coe.types.records import Answer
 from coe.types.shift import ShiftStatus
 from coe.types.sums import RouterFacts
-from tests.report.records_case import counted, drawn, end_s
+from tests.ledger.report.records_case import counted, drawn, end_s
 from tests.serving.live_case import AUDITS
 from tests.support import report_case as case
 

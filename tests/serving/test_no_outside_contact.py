@@ -10,7 +10,7 @@ from pathlib import Path
 import psutil
 import pytest
 
-from coe.deploy import local_cluster
+from coe.serving.cluster import local_cluster
 from coe.types import Fleet
 
 RECORDER = """

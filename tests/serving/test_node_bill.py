@@ -9,20 +9,20 @@ from dataclasses import replace
 
 import pytest
 
-from coe.cluster.autoscaler import AutoscalerState
-from coe.cluster.labels import NODE_TYPE_LABEL
-from coe.cluster.node_use import nodes_paid_by_others, spreading_warning
-from coe.cluster.nodes import Node
-from coe.cluster.pending import DeploymentState
 from coe.ledger import Ledger, read_ledger
-from coe.report.summarise import summarise
+from coe.ledger.report.summarise import summarise
+from coe.placement.simulator.virtual_clock import run_virtually
+from coe.serving.cluster.autoscaler import AutoscalerState
+from coe.serving.cluster.labels import NODE_TYPE_LABEL
+from coe.serving.cluster.node_use import nodes_paid_by_others, spreading_warning
+from coe.serving.cluster.nodes import Node
+from coe.serving.cluster.pending import DeploymentState
 from coe.serving.cluster_snapshot import ClusterSnapshot, NodeLifetime
 from coe.serving.cluster_watch import ClusterWatch
 from coe.serving.live_totals import LiveTotals
 from coe.serving.node_meter import NodeMeter
 from coe.serving.pending_alerts import PendingAlerts
 from coe.serving.recorder import Recorder
-from coe.simulator.virtual_clock import run_virtually
 from coe.types import Scaling
 from tests.support import report_case as case
 

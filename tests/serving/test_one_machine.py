@@ -25,9 +25,9 @@ from sklearn.metrics import pairwise_distances
 
 import coe
 from coe.cascade.evaluate import route
-from coe.cluster.labels import CPU_SHARE_ENV
-from coe.deploy import local_cluster
-from coe.deploy.local_cluster import free_port
+from coe.serving.cluster import local_cluster
+from coe.serving.cluster.labels import CPU_SHARE_ENV
+from coe.serving.cluster.local_cluster import free_port
 from tests.support.gpu_project import write_gpu_project
 from tests.support.nvidia_smi import install_gpus
 from tests.support.stock_cluster import HTTP_OPTIONS, StockCluster, stock_cluster

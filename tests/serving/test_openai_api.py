@@ -20,11 +20,11 @@ from openai import OpenAI
 
 from coe.cascade.evaluate import route
 from coe.errors import InvalidInput
+from coe.io.storage import files
+from coe.io.web.tokens import token_entry
 from coe.router.queries import Overloaded
 from coe.serving.http import chat
-from coe.storage import files
 from coe.types import ABSTAINED, Access, BearerTokens
-from coe.web.tokens import token_entry
 from tests.serving.web_case import NAME, TABLE, Served, planned, served
 
 MAX_BYTES = 5_000

@@ -17,11 +17,11 @@ from hypothesis import HealthCheck, given, settings
 from hypothesis import strategies as st
 
 from coe.errors import InvalidInput
+from coe.io.storage import files
+from coe.io.web.tokens import token_entry
 from coe.router.queries import Overloaded
 from coe.serving.http.predict_api import parsed_items, predict_schema
-from coe.storage import files
 from coe.types import Access, BearerTokens
-from coe.web.tokens import token_entry
 from tests.serving.web_case import NAME, Served, item, served
 
 FEW = settings(max_examples=15, suppress_health_check=list(HealthCheck))

@@ -6,8 +6,8 @@ import pytest
 import yaml
 
 import coe
-from coe.deploy.local_cluster import free_port
-from coe.project.classifiers.serve.serve_config import write_cluster_files
+from coe.deploy.up.serve_config import write_cluster_files
+from coe.serving.cluster.local_cluster import free_port
 from tests.serving.autoscaler_case import HIGH_PER_S, L4, LOW_PER_S, Client, wait_for, write_project
 from tests.support.autoscaling_cluster import autoscaling_cluster
 

@@ -16,8 +16,8 @@ import pytest
 import yaml
 
 import coe
-from coe.deploy.local_cluster import free_port
-from coe.project.classifiers.serve.serve_config import write_cluster_files
+from coe.deploy.up.serve_config import write_cluster_files
+from coe.serving.cluster.local_cluster import free_port
 from tests.serving.autoscaler_case import PROJECT, SCALING, Client, wait_for, write_project
 from tests.support.autoscaling_cluster import autoscaling_cluster
 from tests.support.stock_cluster import HTTP_OPTIONS

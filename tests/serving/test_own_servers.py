@@ -14,10 +14,10 @@ import yaml
 from openai import OpenAI
 
 import coe
-from coe.project.gateway import bills as gateway_bills
-from coe.project.gateway.bench import bench_routes
+from coe.gateway.project import bills as gateway_bills
+from coe.gateway.project.bench import bench_routes
 from tests.gateway.gateway_case import wait_until
-from tests.servers.server_case import PYTHON, SCRIPT, is_gone
+from tests.members.servers.server_case import PYTHON, SCRIPT, is_gone
 from tests.serving.conftest import ServePorts
 
 pytestmark = pytest.mark.serving

@@ -16,8 +16,8 @@ import tritonclient.http
 from PIL import Image
 from tritonclient.utils import serialize_byte_tensor
 
-from coe.data import images as pictures
 from coe.errors import InvalidInput
+from coe.io.data import images as pictures
 from coe.members.base import make_runner
 from coe.serving.http.image_items import PictureReader
 from coe.serving.http.predict_api import parsed_items

@@ -10,8 +10,8 @@ from unittest.mock import AsyncMock
 
 import pytest
 
-from coe.deploy.profile import _answer_of, profile_members
 from coe.errors import CoeError, InvalidInput, Unavailable
+from coe.serving.cluster.profile import _answer_of, profile_members
 from coe.types import Fleet, Member, Pool, Prices, Profiles
 
 CODE = """
@@ -125,7 +125,7 @@ def test_the_hop_is_timed_through_ray_if_a_firewall_blocks_the_replicas_port(
     ray_session, test_fleet, folder, monkeypatch
 ):
     blocked = AsyncMock(side_effect=ConnectionRefusedError)
-    monkeypatch.setattr("coe.deploy.profile.ReplicaConnection.open", blocked)
+    monkeypatch.setattr("coe.serving.cluster.profile.ReplicaConnection.open", blocked)
     prices = Prices(offers=(test_fleet.prices.offer("a100"),))
 
     profiles = profile_members(pool(spinning(1)), folder, prices, ray_session, batch_sizes=(1,), max_s=0.1, today=DAY)
@@ -153,7 +153,7 @@ def test_a_node_type_that_is_fully_taken_is_reported(ray_session: str, test_flee
 SILENT = """
 import socket, sys
 from coe.errors import Unavailable
-from coe.deploy.connection import connect
+from coe.serving.cluster.connection import connect
 listener = socket.create_server(("127.0.0.1", 0))
 try:
     connect(f"127.0.0.1:{listener.getsockname()[1]}", within_s=1.0)

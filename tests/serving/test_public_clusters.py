@@ -11,8 +11,8 @@ import httpx
 import pytest
 import yaml
 
-from coe.cluster.labels import ACCELERATOR_LABEL
-from coe.deploy.local_cluster import free_port
+from coe.serving.cluster.labels import ACCELERATOR_LABEL
+from coe.serving.cluster.local_cluster import free_port
 from tests.serving.autoscaler_case import HIGH_PER_S, Client, wait_for, write_project
 from tests.support.autoscaling_cluster import autoscaling_cluster, node_group
 from tests.support.nvidia_smi import install_gpus

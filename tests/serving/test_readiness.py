@@ -8,11 +8,11 @@ from collections.abc import Mapping
 import numpy as np
 import pytest
 
+from coe.placement.simulator.virtual_clock import run_virtually
 from coe.router.queries import MemberReply, NoReplica, Unanswered
 from coe.serving.active_plan import ActivePlan
 from coe.serving.readiness import FAILURES, MEMORY_S, Readiness, Starting
 from coe.serving.surroundings import ModelAccess
-from coe.simulator.virtual_clock import run_virtually
 from coe.types import Placement
 from coe.types.outages import VoterOutage
 from tests.serving.active_plan_case import quick

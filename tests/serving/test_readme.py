@@ -12,10 +12,10 @@ from pathlib import Path
 import pytest
 
 from coe.cli.main import run
-from coe.cluster.labels import SERVE_ENV
-from coe.deploy import local_cluster
-from coe.deploy.local_cluster import free_port
-from coe.project.classifiers.bills import ESTIMATED
+from coe.deploy.services.bills import ESTIMATED
+from coe.serving.cluster import local_cluster
+from coe.serving.cluster.labels import SERVE_ENV
+from coe.serving.cluster.local_cluster import free_port
 from docs.examples import is_current, run_page
 from docs.front_page import QUICKSTART, renew_first_example, shown_outputs
 from tests.serving.reader_case import new_reader

@@ -21,10 +21,10 @@ import pytest
 import yaml
 
 import coe
-from coe.deploy.local_cluster import free_port
 from coe.members.runners.reply_labels import LabelReader
-from coe.servers.server import ServerSpec
-from coe.servers.supervisor import Supervisor
+from coe.members.servers.server import ServerSpec
+from coe.members.servers.supervisor import Supervisor
+from coe.serving.cluster.local_cluster import free_port
 from coe.types.servers import ServedModel, ServerPlacement
 from tests.members.hub_case import downloaded
 from tests.project.engine_case import GUARD, guarded_project

@@ -7,7 +7,7 @@ import time
 import psutil
 import pytest
 
-from coe.deploy.local_cluster import free_port
+from coe.serving.cluster.local_cluster import free_port
 from tests.serving.service_case import wait_until
 from tests.serving.sleeping_case import (
     placed,

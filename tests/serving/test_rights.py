@@ -16,12 +16,12 @@ from fastapi.routing import APIRoute
 from tritonclient.utils import InferenceServerException
 
 from coe.gateway.access.permissions import MODELS, PAGES
+from coe.io.storage import files
+from coe.io.web.tokens import token_entry
 from coe.serving.http.protocol import Service
 from coe.serving.http.v2.messages import METHODS
 from coe.serving.http.web import application
-from coe.storage import files
 from coe.types import Access, BearerTokens
-from coe.web.tokens import token_entry
 from tests.gateway.tenants_case import STRANGERS, Tenants, tenants
 from tests.serving import grpc_case, live_case
 from tests.serving.web_case import NAME, items

@@ -12,8 +12,8 @@ import numpy as np
 import pytest
 import yaml
 
-from coe.cluster.labels import NODE_TYPE_LABEL
-from coe.deploy.local_cluster import free_port
+from coe.serving.cluster.labels import NODE_TYPE_LABEL
+from coe.serving.cluster.local_cluster import free_port
 from tests.serving.service_case import wait_until
 from tests.support.stock_cluster import HTTP_OPTIONS, StockCluster, stock_cluster
 

@@ -12,8 +12,8 @@ import numpy as np
 import pytest
 
 from coe.cascade.evaluate import route
-from coe.data.tensor_bytes import decoded, encoded
 from coe.errors import InvalidInput, Unavailable
+from coe.io.data.tensor_bytes import decoded, encoded
 from coe.members.base import make_runner
 from coe.members.runners.endpoint_runner import EndpointRunner
 from coe.types import Access, Member, Pool

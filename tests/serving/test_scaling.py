@@ -26,6 +26,7 @@ from ray.serve.config import AutoscalingConfig, AutoscalingContext, AutoscalingP
 
 from coe.deploy.build import serve_config, write_folder
 from coe.errors import InvalidInput
+from coe.io.storage.files import read, to_yaml
 from coe.router.scaling import (
     Bounds,
     ScalingDelay,
@@ -35,7 +36,6 @@ from coe.serving.app import CascadeArgs, build
 from coe.serving.scaling_policy import ROUTER, member_options, rate, router_options
 from coe.serving.transport import ConnectionPool
 from coe.serving.work_report import WorkReport
-from coe.storage.files import read, to_yaml
 from coe.types import Access, Scaling
 from tests.support.fleet_case import SETUP, aws_plan
 

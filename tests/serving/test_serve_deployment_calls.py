@@ -10,11 +10,11 @@ import pytest
 from ray import serve
 
 import coe
-from coe.cluster.deployment_client import Target
-from coe.deploy.deployment_access import running_settings
 from coe.errors import Unavailable
 from coe.members.base import make_runner
 from coe.members.shorthand import member_from
+from coe.serving.cluster.deployment_access import running_settings
+from coe.serving.cluster.deployment_client import Target
 from coe.types import Pool
 from coe.types.hardware import ServerScaling
 from tests.project.test_serve_deployments import LARGE, write_project
@@ -119,7 +119,7 @@ def test_a_call_that_does_not_fit_is_explained(running, tmp_path, options, messa
 
 
 def test_a_late_call_is_canceled_in_the_replica(running, tmp_path, monkeypatch):
-    monkeypatch.setattr("coe.deploy.deployment_access.TIMEOUT_S", 2.0)
+    monkeypatch.setattr("coe.serving.cluster.deployment_access.TIMEOUT_S", 2.0)
     monkeypatch.setattr("coe.members.runners.deployment_runner.MAX_ATTEMPTS", 1)
 
     with runner_for(tmp_path, method="hang_if_negative") as runner:

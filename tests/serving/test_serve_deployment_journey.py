@@ -9,7 +9,7 @@ from pathlib import Path
 
 import pytest
 
-from coe.deploy.local_cluster import free_port
+from coe.serving.cluster.local_cluster import free_port
 from tests.support.stock_cluster import stock_cluster
 
 pytestmark = [pytest.mark.serving, pytest.mark.long]

@@ -18,7 +18,7 @@ import yaml
 
 import coe
 from coe.cascade.evaluate import route
-from coe.deploy.local_cluster import free_port
+from coe.serving.cluster.local_cluster import free_port
 from tests.support.stock_cluster import StockCluster, stock_cluster
 
 pytestmark = [pytest.mark.serving, pytest.mark.long]

@@ -7,11 +7,11 @@ import pytest
 
 import coe
 from benchmarks.planning.check_time import write_project
-from coe.deploy.local_cluster import free_port
+from coe.io.storage import files
+from coe.io.web.tokens import new_token, token_entry
+from coe.serving.cluster.local_cluster import free_port
 from coe.serving.scaling_policy import ROUTER
-from coe.storage import files
 from coe.types.access import BearerTokens
-from coe.web.tokens import new_token, token_entry
 from tests.support.stock_cluster import HTTP_OPTIONS, LEAN, stock_cluster
 
 pytestmark = [pytest.mark.slow, pytest.mark.serving, pytest.mark.long]

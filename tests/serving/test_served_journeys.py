@@ -22,20 +22,20 @@ import yaml
 from prometheus_client.parser import text_string_to_metric_families
 
 import coe
-from coe.deploy.applications import applications
-from coe.deploy.local_cluster import free_port
 from coe.errors import InvalidInput
-from coe.project.opening import kind_of
+from coe.gateway.hosting.plan import served_routes
+from coe.opening import kind_of
+from coe.placement.servers import timing
 from coe.project.running import running
-from coe.project.servers.plan import served_routes
 from coe.router.balancing import ROUTER
-from coe.servers.planning import timing
+from coe.serving.cluster.applications import applications
+from coe.serving.cluster.local_cluster import free_port
 from coe.serving.replica_discovery import running_replicas
 from tests.journeys import steps
 from tests.journeys.commands import run
 from tests.journeys.matrix import Journey
 from tests.journeys.projects import generated_project, model_store
-from tests.servers.server_case import ONE_AT_A_TIME, PYTHON, SCRIPT, is_gone
+from tests.members.servers.server_case import ONE_AT_A_TIME, PYTHON, SCRIPT, is_gone
 from tests.serving.service_case import config_with_two_routers, edit
 from tests.serving.service_case import wait_until as poll_until
 from tests.support import server_plan_case
@@ -178,12 +178,12 @@ def test_the_bill_is_shared_among_teams_by_their_queries(ports, tmp_path):
 
 @pytest.mark.long
 def test_the_builder_needs_tokens_if_the_proxy_calls_routers_on_other_machines(ports, tmp_path, monkeypatch):
-    monkeypatch.setattr("coe.deploy.service.routers_may_be_apart", lambda _: True)
+    monkeypatch.setattr("coe.serving.cluster.service.routers_may_be_apart", lambda _: True)
 
     with project_on_cluster(EDITED_JOURNEY, ports, tmp_path) as project:
 
         def build(*, has_direct_ingress):
-            monkeypatch.setattr("coe.deploy.service.has_direct_ingress", lambda: has_direct_ingress)
+            monkeypatch.setattr("coe.serving.cluster.service.has_direct_ingress", lambda: has_direct_ingress)
             kind = kind_of(coe.open(project.folder))
             with kind.deploying(is_local=False, needs_nodes=True, is_config=False, notify=print) as deployment:
                 return deployment.blueprint

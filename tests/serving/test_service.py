@@ -20,17 +20,17 @@ from ray.serve.schema import ServeDeploySchema
 from tritonclient.utils import InferenceServerException
 
 from coe.cascade.evaluate import route
-from coe.cluster.labels import NODE_TYPE_LABEL
-from coe.data.dataset import DataSet
 from coe.deploy.build import APPLICATION, serve_config
-from coe.deploy.service import wait_until_ready
+from coe.deploy.up.load_test import drive
+from coe.io.data.dataset import DataSet
+from coe.io.storage.files import to_yaml, write_predictions
 from coe.ledger import read_ledger
-from coe.project.classifiers.serve.load_test import drive
-from coe.report.live.view import LiveView
-from coe.report.summarise import summarise
+from coe.ledger.report.live.view import LiveView
+from coe.ledger.report.summarise import summarise
+from coe.serving.cluster.labels import NODE_TYPE_LABEL
+from coe.serving.cluster.service import wait_until_ready
 from coe.serving.cluster_reader import ClusterReader
 from coe.serving.drift_state import DriftState
-from coe.storage.files import to_yaml, write_predictions
 from coe.types import Access, Audits, Fleet, Plan
 from coe.types.records import Answer, Audit, BatchRun, Bench, NodeSpan
 from coe.types.tables import PredictionTable
@@ -77,7 +77,7 @@ def rows_of(table: PredictionTable) -> DataSet:
 def bench(live: Live) -> Bench:
     """Every item of the table over HTTP, once. The requests pass for those of clients, so that they are audited."""
     with pytest.MonkeyPatch.context() as patch:
-        patch.setattr("coe.project.classifiers.serve.load_test.TEST_HEADER", "x-unmarked")
+        patch.setattr("coe.deploy.up.load_test.TEST_HEADER", "x-unmarked")
         return drive(live.url, rows_of(live.table), rate_per_s=60.0, seed=1)
 
 

@@ -15,7 +15,8 @@ import pytest
 
 from coe.deploy.build import APPLICATION, serve_config
 from coe.ledger import read_ledger
-from coe.report.summarise import summarise
+from coe.ledger.report.summarise import summarise
+from coe.placement.simulator.virtual_clock import run_virtually
 from coe.router.audits import AuditSampler
 from coe.router.balancing import ROUTER
 from coe.serving.active_plan import ActivePlan
@@ -23,7 +24,6 @@ from coe.serving.live_totals import Told
 from coe.serving.router_config import RouterSettings
 from coe.serving.shared_totals import TotalsRequest
 from coe.serving.surroundings import ModelAccess
-from coe.simulator.virtual_clock import run_virtually
 from coe.types import Audits, Plan, RouterPlacement, Scaling
 from coe.types.plan_parts import PlanCosts
 from coe.types.records import Answer
@@ -227,7 +227,7 @@ def test_a_busy_router_gets_a_second_one_on_a_cluster(ports: ServePorts, deploye
 def test_two_routers_on_one_node_share_the_traffic_and_outlive_each_other(
     ports: ServePorts, deployed: Deployed, tmp_path: Path
 ) -> None:
-    from coe.utils.private_api import get_serve_client
+    from coe.serving.cluster.private_api import get_serve_client
 
     router = RouterPlacement(node_type="router", replicas=2, vcpus=1, per_node=2)
     plan = plan_with_idle_router()

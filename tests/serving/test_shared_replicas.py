@@ -14,16 +14,16 @@ import pytest
 import yaml
 
 from coe.cascade.evaluate import route
-from coe.data.images import BadPicture
-from coe.deploy import smoke_check
 from coe.deploy.build import APPLICATION, serve_config, to_yaml
+from coe.io.data.images import BadPicture
 from coe.ledger import read_ledger
+from coe.ledger.report.summarise import summarise
 from coe.members.base import Checked, blank_batch, make_runner
 from coe.members.devices.assignment import CPU, Device
-from coe.profiling.steps import StepTimer
-from coe.report.summarise import summarise
+from coe.members.profiling.steps import StepTimer
 from coe.router.queries import DeviceLost
 from coe.serving.batch_executor import BatchExecutor
+from coe.serving.cluster import smoke_check
 from coe.serving.pipeline import build_pipeline
 from coe.serving.replica_server import ReplicaServer
 from coe.serving.transport import ReplicaConnection

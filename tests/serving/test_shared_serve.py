@@ -16,7 +16,7 @@ import numpy as np
 import pytest
 import yaml
 
-from coe.deploy.local_cluster import free_port
+from coe.serving.cluster.local_cluster import free_port
 from tests.project.gateway_case import GATEWAY
 from tests.serving.service_case import edit, wait_until
 from tests.support.stock_cluster import BIN, HTTP_OPTIONS, TIMEOUT_S, StockCluster, stock_cluster

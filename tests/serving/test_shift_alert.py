@@ -12,14 +12,14 @@ import pytest
 from coe.cascade.answer_profile import answer_profile
 from coe.deploy.doctor import _findings_of_dashboard
 from coe.ledger import LedgerReader
-from coe.report.summarise import summarise
-from coe.report.views.text import render_text
+from coe.ledger.report.summarise import summarise
+from coe.ledger.report.views.text import render_text
+from coe.placement.simulator.virtual_clock import run_virtually
 from coe.router.balancing import ROUTER
 from coe.router.queries import MemberReply
 from coe.serving.active_plan import ActivePlan
 from coe.serving.router_config import RouterSettings
 from coe.serving.surroundings import ModelAccess
-from coe.simulator.virtual_clock import run_virtually
 from coe.types import Cascade, IntArray, Placement, Plan, Tier
 from coe.types.outages import VoterOutage
 from tests.serving.active_plan_case import FakeCluster, quick

@@ -4,11 +4,11 @@ import numpy as np
 import pytest
 
 from coe.cascade.evaluate import route
-from coe.data.dataset import DataSet
 from coe.deploy.build import serve_config
-from coe.project.classifiers.serve.load_test import drive
-from coe.scheduler.fleet_search import _SHORT_WAITS_S
-from coe.storage.files import write_predictions
+from coe.deploy.up.load_test import drive
+from coe.io.data.dataset import DataSet
+from coe.io.storage.files import write_predictions
+from coe.placement.fleet_search import _SHORT_WAITS_S
 from coe.types import Access
 from tests.serving.service_case import table_plan
 from tests.support import factories

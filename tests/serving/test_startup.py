@@ -8,7 +8,7 @@ from pathlib import Path
 import httpx
 import pytest
 
-from coe.deploy.local_cluster import free_port
+from coe.serving.cluster.local_cluster import free_port
 from tests.serving.service_case import wait_until
 from tests.support.stock_cluster import HTTP_OPTIONS, stock_cluster
 

@@ -21,12 +21,13 @@ from hypothesis import given
 from hypothesis import strategies as st
 
 from coe.cascade.evaluate import route
-from coe.data.dataset import DataSet
-from coe.data.records import RecordReader
+from coe.deploy.up.load_test import drive
 from coe.errors import InvalidInput
+from coe.io.data.dataset import DataSet
+from coe.io.data.records import RecordReader
+from coe.io.web.request_context import UniqueIds
 from coe.members.base import make_runner
 from coe.members.runners.endpoint_runner import EndpointRunner
-from coe.project.classifiers.serve.load_test import drive
 from coe.serving.batch_executor import BatchExecutor
 from coe.serving.http.predict_api import parsed_items, predict_schema
 from coe.serving.http.v2 import tensors as v2
@@ -36,7 +37,6 @@ from coe.serving.replica_server import ReplicaServer
 from coe.serving.transport import ReplicaConnection
 from coe.types import Access, Member
 from coe.types.pool import Column
-from coe.web.request_context import UniqueIds
 from tests.serving.web_case import NAME, TABLE, Served, planned, served
 from tests.support import factories
 

@@ -6,17 +6,17 @@ import time
 
 import pytest
 
-from coe.cluster.autoscaler import UNGRANTED_S, parse_cluster_status
-from coe.cluster.labels import NODE_TYPE_LABEL
-from coe.cluster.pending import DeploymentState
 from coe.router.fleet import Fleet
+from coe.serving.cluster.autoscaler import UNGRANTED_S, parse_cluster_status
+from coe.serving.cluster.labels import NODE_TYPE_LABEL
+from coe.serving.cluster.pending import DeploymentState
+from coe.serving.cluster.private_api import GetClusterStatusReply
 from coe.serving.cluster_snapshot import ClusterSnapshot
 from coe.serving.pending_alerts import MIN_WAIT_S, PendingAlerts
 from coe.serving.shortages import Shortages
 from coe.serving.takeover import MAX_IDLE_S, Progress, Takeover, takeover_of
 from coe.types import Scaling
 from coe.types.plan_parts import Standby
-from coe.utils.private_api import GetClusterStatusReply
 from tests.support.fleet_case import aws_plan, snapshot
 
 LARGE = "large@g5.xlarge"

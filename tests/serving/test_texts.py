@@ -19,10 +19,10 @@ from tritonclient.grpc import service_pb2
 from tritonclient.utils import InferenceServerException, serialize_byte_tensor
 
 from coe.cascade.evaluate import route
-from coe.data import tensor_bytes
-from coe.data.dataset import DataSet
+from coe.deploy.up.load_test import drive
 from coe.errors import InvalidInput
-from coe.project.classifiers.serve.load_test import drive
+from coe.io.data import tensor_bytes
+from coe.io.data.dataset import DataSet
 from coe.serving.http.predict_api import parsed_items, predict_schema
 from coe.serving.http.protocol import MAX_TEXT_CHARS, TooLarge
 from coe.serving.http.v2 import binary as v2_binary

@@ -12,6 +12,7 @@ import pytest
 from tokenizers import Tokenizer, models, pre_tokenizers
 
 from coe.errors import InvalidInput
+from coe.io.web.access import AccessPolicy
 from coe.serving.http.handle_api import HandleApi
 from coe.serving.http.protocol import Service
 from coe.serving.http.text_counts import REJECTED_TEXTS, TRUNCATED_TEXTS
@@ -19,7 +20,6 @@ from coe.serving.http.v2.messages import CLASSES
 from coe.serving.http.v2.rpc import V2Rpc
 from coe.types import Access
 from coe.types.token_limits import TokenLimit
-from coe.web.access import AccessPolicy
 from tests.serving.moderation_case import ModerationRouter
 from tests.serving.web_case import NAME, Served, served
 

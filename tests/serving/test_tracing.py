@@ -20,6 +20,7 @@ from opentelemetry.trace import SpanKind, StatusCode
 
 from coe.cascade.evaluate import route
 from coe.errors import Unavailable
+from coe.io.web.access import AccessPolicy
 from coe.router.audits import AuditSampler
 from coe.router.context import RouterContext
 from coe.router.core import RouterCore
@@ -31,7 +32,6 @@ from coe.serving.http.web import application
 from coe.serving.telemetry import provider_of
 from coe.serving.tracing import QueryTracing, Traced, TracedRpc
 from coe.types import Access, Audits, Cascade, Placement, Plan, Tier, Tracing
-from coe.web.access import AccessPolicy
 from tests.serving.web_case import TABLE, planned, row_numbers
 from tests.support.core_case import recorded, running, until_idle
 

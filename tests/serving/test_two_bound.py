@@ -8,7 +8,7 @@ import httpx
 import pytest
 import yaml
 
-from coe.deploy.local_cluster import free_port
+from coe.serving.cluster.local_cluster import free_port
 from tests.serving.service_case import wait_until
 from tests.serving.sleeping_case import placed, read_loads, row, servers, write_model, write_project
 from tests.support.stock_cluster import HTTP_OPTIONS

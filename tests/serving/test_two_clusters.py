@@ -6,8 +6,8 @@ import httpx
 import pytest
 import yaml
 
-from coe.cluster.labels import NODE_TYPE_LABEL
-from coe.deploy.local_cluster import free_port
+from coe.serving.cluster.labels import NODE_TYPE_LABEL
+from coe.serving.cluster.local_cluster import free_port
 from tests.serving.test_entrances import coe_up, serve_run, write_project
 from tests.support.stock_cluster import HTTP_OPTIONS, stock_cluster
 

@@ -14,14 +14,14 @@ import pytest
 import yaml
 
 import coe
-from coe.deploy.applications import built, send
-from coe.deploy.connection import connected
-from coe.deploy.local_cluster import ClusterState
-from coe.deploy.service import offers_of_cluster
+from coe.deploy.services import shutdown
 from coe.errors import InvalidInput, Unavailable
-from coe.project import shutdown
-from coe.project.gateway import bills as gateway_bills
-from coe.project.opening import kind_of
+from coe.gateway.project import bills as gateway_bills
+from coe.opening import kind_of
+from coe.serving.cluster.applications import built, send
+from coe.serving.cluster.connection import connected
+from coe.serving.cluster.local_cluster import ClusterState
+from coe.serving.cluster.service import offers_of_cluster
 from coe.serving.replica_discovery import running_replicas
 from tests.gateway.gateway_case import wait_until
 from tests.gateway.provider_case import Provider, running

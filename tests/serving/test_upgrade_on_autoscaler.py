@@ -17,10 +17,10 @@ import pytest
 import yaml
 
 import coe
-from coe.cluster.autoscaler import UNGRANTED_S
-from coe.deploy.local_cluster import free_port
-from coe.deploy.node_groups import FOLDER
-from coe.project.classifiers.serve.serve_config import write_cluster_files
+from coe.deploy.up.serve_config import write_cluster_files
+from coe.serving.cluster.autoscaler import UNGRANTED_S
+from coe.serving.cluster.local_cluster import free_port
+from coe.serving.cluster.node_groups import FOLDER
 from tests.serving.autoscaler_case import L4, PROJECT, SCALING, T4, Client, wait_for, write_project
 from tests.support.autoscaling_cluster import autoscaling_cluster
 

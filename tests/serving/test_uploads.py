@@ -15,6 +15,8 @@ import pytest
 from PIL import Image
 
 from coe.errors import InvalidInput, Problem
+from coe.io.web.cross_origin import web_page_rejection
+from coe.placement.simulator.virtual_clock import run_virtually
 from coe.router.queries import TooMuchWork
 from coe.serving import wire
 from coe.serving.active_plan import ActivePlan
@@ -23,9 +25,7 @@ from coe.serving.http.large_bodies import LARGE_BYTES
 from coe.serving.http.protocol import TooLarge
 from coe.serving.http.uploads import form_files
 from coe.serving.surroundings import ModelAccess
-from coe.simulator.virtual_clock import run_virtually
 from coe.types import Access
-from coe.web.cross_origin import web_page_rejection
 from tests.serving.web_case import FakeRouter, Served, planned, served
 
 MAX_ITEMS = 12

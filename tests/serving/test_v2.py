@@ -17,8 +17,8 @@ from hypothesis import strategies as st
 from tritonclient.utils import InferenceServerException, deserialize_bytes_tensor, triton_to_np_dtype
 
 from coe.cascade.evaluate import route
-from coe.data.tensor_bytes import encoded
 from coe.errors import InvalidInput
+from coe.io.data.tensor_bytes import encoded
 from coe.router.queries import Overloaded
 from coe.serving.http.v2 import tensors
 from coe.types import ABSTAINED, Access

@@ -11,10 +11,10 @@ from pathlib import Path
 
 import yaml
 
+from coe.io.web.access_log import log_line
+from coe.io.web.request_context import RequestContext
 from coe.project.file import ServiceSettings
 from coe.types import Access
-from coe.web.access_log import log_line
-from coe.web.request_context import RequestContext
 from tests.serving.web_case import NAME, served
 
 DOC = (Path(__file__).parent.parent.parent / "docs/http-grpc-apis.md").read_text(encoding="utf-8")

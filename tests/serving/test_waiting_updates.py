@@ -7,8 +7,8 @@ import httpx
 import pytest
 import yaml
 
-from coe.cluster.labels import NODE_TYPE_LABEL
-from coe.deploy.local_cluster import free_port
+from coe.serving.cluster.labels import NODE_TYPE_LABEL
+from coe.serving.cluster.local_cluster import free_port
 from tests.serving.test_entrances import write_project
 from tests.support.stock_cluster import BIN, HTTP_OPTIONS, LEAN, TIMEOUT_S, stock_cluster
 

@@ -30,10 +30,10 @@ from ray.autoscaler.node_launch_exception import NodeLaunchException
 from ray.autoscaler.node_provider import NodeProvider
 from ray.autoscaler.tags import NODE_KIND_HEAD, TAG_RAY_NODE_KIND, TAG_RAY_USER_NODE_TYPE
 
-from coe.cluster.labels import CPU_SHARE_ENV, NODE_TYPE_LABEL, SERVE_ENV
-from coe.deploy import local_cluster
-from coe.deploy.local_cluster import JOINED, OBJECT_STORE_BYTES, free_port
-from coe.deploy.proxy_files import make_proxy_folder, remove_proxy_folder
+from coe.serving.cluster import local_cluster
+from coe.serving.cluster.labels import CPU_SHARE_ENV, NODE_TYPE_LABEL, SERVE_ENV
+from coe.serving.cluster.local_cluster import JOINED, OBJECT_STORE_BYTES, free_port
+from coe.serving.cluster.proxy_files import make_proxy_folder, remove_proxy_folder
 from tests.support.stock_cluster import BUSY_MACHINE, TIMEOUT_S, StockCluster, _kill_all
 
 ROOT = Path(__file__).parents[2]

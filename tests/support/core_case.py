@@ -9,10 +9,10 @@ from typing import Any, TypeVar
 
 import numpy as np
 
+from coe.placement.simulator.virtual_clock import run_virtually
 from coe.router.context import RouterContext
 from coe.router.core import RouterCore
 from coe.router.queries import MemberReply, Unanswered
-from coe.simulator.virtual_clock import run_virtually
 from coe.types import Cascade, Placement
 from coe.types.records import Answer, BatchRun, Record
 from coe.types.tables import PredictionTable

@@ -6,8 +6,8 @@ from functools import lru_cache
 from pathlib import Path
 from typing import Any
 
-from coe.deploy.node_groups import ClusterSetup
-from coe.storage import files
+from coe.io.storage import files
+from coe.serving.cluster.node_groups import ClusterSetup
 from coe.types import (
     CascadeStats,
     CostLine,

@@ -4,8 +4,8 @@ from __future__ import annotations
 
 from dataclasses import replace
 
-from coe.scheduler.effort import Effort
-from coe.scheduler.request import SPLIT, PlanRequest, single_model_cascade
+from coe.placement.effort import Effort
+from coe.placement.request import SPLIT, PlanRequest, single_model_cascade
 from coe.types import Prices, Profiles
 from tests.support import factories
 

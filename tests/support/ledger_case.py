@@ -8,8 +8,8 @@ from random import Random
 from typing import Any
 
 from coe.ledger import Ledger, LedgerLimits
-from coe.report.sums.window import extent
-from coe.simulator.month import price_month, rent_steps
+from coe.ledger.report.sums.window import extent
+from coe.placement.simulator.month import price_month, rent_steps
 from coe.types import MISSING_VOTE, Plan, Scaling
 from coe.types.loads import LoadCurve, Month, RentSteps
 from coe.types.records import Answer, Audit, Auditing, BatchRun, NodeSpan, Record

@@ -3,8 +3,8 @@
 from __future__ import annotations
 
 import coe
-from coe.planner.pins import Pins
-from coe.scheduler.request import SPLIT, PlanRequest
+from coe.placement.request import SPLIT, PlanRequest
+from coe.placement.solver.pins import Pins
 from coe.types import Cascade, Plan, Pool, Prices, Profiles, Workload
 from coe.types.tables import PredictionTable
 from tests.support import factories

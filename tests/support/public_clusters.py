@@ -9,10 +9,10 @@ from __future__ import annotations
 
 from dataclasses import dataclass, replace
 
-from coe.cluster.nodes import Node, living
 from coe.cost.accelerators import canonical_name
 from coe.cost.machines import find_listed
-from tests.cluster.nodes_case import node
+from coe.serving.cluster.nodes import Node, living
+from tests.serving.cluster.nodes_case import node
 from tests.support.gpu_project import write_gpu_project
 
 GI, G = 2**30, 10**9

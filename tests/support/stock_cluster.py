@@ -18,9 +18,9 @@ from pathlib import Path
 import httpx
 import psutil
 
-from coe.cluster.labels import CPU_SHARE_ENV
-from coe.deploy.local_cluster import OBJECT_STORE_BYTES, WORKER_NODE_ENV, free_port
-from coe.utils.capabilities import has_tokens_by_default
+from coe.serving.cluster.capabilities import has_tokens_by_default
+from coe.serving.cluster.labels import CPU_SHARE_ENV
+from coe.serving.cluster.local_cluster import OBJECT_STORE_BYTES, WORKER_NODE_ENV, free_port
 
 BIN = Path(sys.executable).parent
 TIMEOUT_S = 600

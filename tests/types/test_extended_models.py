@@ -2,7 +2,7 @@
 
 import pytest
 
-from coe.report.types import Report, TimeWindow
+from coe.ledger.report.types import Report, TimeWindow
 from coe.types import Plan
 
 

@@ -15,71 +15,54 @@ import pytest
 ROOT = Path(__file__).parent.parent.parent
 PACKAGE = ROOT / "coe"
 
-IMPORTS = {
-    "errors": "",
-    "utils": "errors",
-    "moved_modules": "",
-    "types": "errors utils moved_modules",
-    "old_values": "types",
-    "storage": "errors types old_values",
-    "llm": "errors types",
-    "data": "errors types storage",
-    "web": "errors utils types storage",
-    "ledger": "errors types storage",
-    "cost": "errors utils types old_values storage data",
-    "cascade": "errors utils types cost",
-    "planner": "errors utils types cost cascade",
-    "router": "errors utils types cost cascade",
-    "report": "errors utils types old_values cost cascade planner router",
-    "gateway.routes": "errors utils types llm data cost cascade report",
-    "simulator": "errors utils types cost cascade planner router report",
-    "scheduler": "errors types cost cascade planner router report simulator",
-    "servers.planning": "errors utils types storage cost planner report simulator",
-    "methods": "errors utils types storage cost cascade",
-    "cluster": "errors utils types cost router",
-    "servers": "errors utils types storage cluster",
-    "members": "errors utils types storage llm data cost servers",
-    "students": "errors utils types storage data members",
-    "profiling": "errors utils types storage data cost members",
-    "scoring": "errors types storage llm data ledger cost cascade report members profiling",
-    "serving": "errors utils moved_modules types storage data web ledger cost router report members cluster",
-    "gateway": "errors utils types storage llm web ledger cost report gateway.routes cluster servers",
-    "deploy": "errors utils types storage web ledger cost planner router report scheduler methods members profiling scoring "
-    "cluster servers serving",
-    "project": "errors utils moved_modules types old_values storage llm data web ledger cost cascade planner router report "
-    "gateway.routes simulator scheduler servers.planning methods members students profiling scoring cluster servers "
-    "serving gateway deploy",
-    "classifier": "errors types storage data cost cascade members students profiling project",
-    "cli": "errors utils types storage data web ledger cost cascade planner router report gateway.routes "
-    "simulator scheduler servers.planning methods members profiling serving gateway deploy project",
-    "serve": "errors utils serving deploy project cli",
-    "__main__": "cli",
-}
-"""Package -> the packages that it may import. Each names only packages above it, so there are no circles."""
-
-PURE = (
-    "errors",
-    "types",
-    "old_values",
+LAYERS = (
+    "__main__",
+    "serve",
+    "cli",
+    "api",
+    "opening",
+    "estimator gateway scoring",
+    "deploy",
+    "project",
+    "serving",
+    "placement",
+    "ledger",
+    "members",
+    "router",
+    "methods",
     "cascade",
     "cost",
-    "planner",
-    "router",
-    "report",
-    "gateway.routes",
-    "simulator",
-    "scheduler",
-    "servers.planning",
+    "io",
+    "types",
+    "utils",
+    "errors",
+)
+"""A package imports only those of later lines."""
+
+PURE = (
+    "coe.errors",
+    "coe.types",
+    "coe.io.storage.migrations.plans",
+    "coe.io.storage.migrations.sums",
+    "coe.cascade",
+    "coe.cost",
+    "coe.router",
+    "coe.ledger.report",
+    "coe.gateway.routes",
+    "coe.placement",
 )
 """Functions of their arguments: no disk, no clock, no Ray, no torch."""
-READS_FILES = ("coe.cost.sources", "coe.servers.planning.model_files", "coe.servers.planning.timing")
-"""Readers of other people's files and servers, which live beside what they are read for."""
+READS_FILES = (
+    "coe.cost.sources",
+    "coe.placement.servers.model_files",
+    "coe.placement.servers.timing",
+    "coe.placement.solver.native_output",
+)
+"""Readers of other people's files and servers, which live beside what they are read for, and of HiGHS's output."""
 HEAVY = {
     "ray": (
         "coe/serving/",
-        "coe/cluster/",
-        "coe/servers/replica.py",
-        "coe/servers/heartbeats.py",
+        "coe/scoring/actors.py",
         "coe/gateway/app.py",
         "coe/deploy/",
         "coe/serve.py",
@@ -98,12 +81,12 @@ HEAVY = {
         "coe/members/devices/torch_repairs.py",
         "coe/members/images/torch_images.py",
         "coe/members/devices/torch_work.py",
-        "coe/deploy/profile.py",
-        "coe/project/classifiers/objects/models.py",
-        "coe/project/classifiers/objects/torch_copies.py",
-        "coe/project/classifiers/objects/torch_programs.py",
+        "coe/serving/cluster/profile.py",
+        "coe/project/objects/models.py",
+        "coe/project/objects/torch_copies.py",
+        "coe/project/objects/torch_programs.py",
         "coe/methods/",
-        "coe/students/",
+        "coe/members/students/",
         "deployments/",
     ),
     "safetensors": ("coe/members/runners/torch_runner.py", "coe/members/hub/", "coe/methods/", "deployments/"),
@@ -111,10 +94,10 @@ HEAVY = {
     "opentelemetry": ("coe/serving/",),
     "httpx": (
         "coe/serving/http/bound_pages.py",
-        "coe/project/gateway/log_check.py",
-        "coe/project/classifiers/serve/load_test.py",
-        "coe/servers/",
-        "coe/servers/planning/timing.py",
+        "coe/gateway/project/log_check.py",
+        "coe/deploy/up/load_test.py",
+        "coe/members/servers/",
+        "coe/placement/servers/timing.py",
         "coe/members/runners/openai_runner.py",
         "coe/members/runners/server_runner.py",
         "coe/members/runners/endpoint_runner.py",
@@ -124,14 +107,14 @@ HEAVY = {
     ),
     "scipy.optimize": (
         "coe/members/checks/class_order.py",
-        "coe/planner/linear_model.py",
-        "coe/profiling/roofline.py",
+        "coe/placement/solver/linear_model.py",
+        "coe/members/profiling/roofline.py",
         "coe/project/load/subtotals.py",
     ),
     "typer": ("coe/cli/",),
     "sklearn": (
-        "coe/classifier/",
-        "coe/students/",
+        "coe/estimator/",
+        "coe/members/students/",
         "coe/members/prefit.py",
         "coe/members/runners/sklearn_pieces.py",
         "deployments/",
@@ -141,7 +124,7 @@ HEAVY = {
 
 WORLD = {"time", "os", "random", "socket", "subprocess", "threading", "asyncio", "tempfile", "shutil", "logging"}
 """Modules that a pure function does not need."""
-ASYNCHRONOUS = ("coe/router/", "coe/simulator/")
+ASYNCHRONOUS = ("coe/router/", "coe/placement/simulator/")
 """The router waits for its members in asyncio; on the simulator's loop, whose clock is virtual, that too is a function."""
 
 
@@ -174,19 +157,13 @@ def imports(path: Path, *, for_types: bool = False) -> frozenset[str]:
 
 
 def package(module: str) -> str:
-    """The package of `coe` that a module is in; '' outside of it. Some parts without a disk count on their own."""
+    """The package of `coe` that a module is in; '' outside of it."""
     parts = module.split(".")
-    if parts[:3] == ["coe", "storage", "moved_modules"]:
-        return "moved_modules"
-    if parts[:4] in (["coe", "storage", "migrations", "plans"], ["coe", "storage", "migrations", "sums"]):
-        return "old_values"
-    if parts[:3] in (["coe", "gateway", "routes"], ["coe", "servers", "planning"]):
-        return ".".join(parts[1:3])
     return parts[1] if parts[0] == "coe" and len(parts) > 1 else ""
 
 
 def is_pure(module: str) -> bool:
-    return package(module) in PURE and not module.startswith(READS_FILES)
+    return f"{module}.".startswith(tuple(f"{name}." for name in PURE)) and not module.startswith(READS_FILES)
 
 
 def module_of(path: Path) -> str:
@@ -195,26 +172,41 @@ def module_of(path: Path) -> str:
 
 
 @pytest.mark.slow
-def test_packages_import_only_what_the_table_allows_them() -> None:
-    found: dict[str, set[str]] = {name: set() for name in IMPORTS}
-    for path in PACKAGE.rglob("*.py"):
-        importer = package(module_of(path))
-        if importer:
-            found[importer] |= {package(module) for module in imports(path)} - {"", importer, "__version__"}
-    wrong = {name: sorted(used - set(IMPORTS[name].split())) for name, used in found.items()}
-    assert not any(wrong.values()), {name: used for name, used in wrong.items() if used}
+def test_a_package_imports_only_those_below_it() -> None:
+    depth = {name: number for number, layer in enumerate(LAYERS) for name in layer.split()}
+    upward = {
+        f"{module_of(path)} imports {module}"
+        for path in PACKAGE.rglob("*.py")
+        if (importer := package(module_of(path)))
+        for module in imports(path)
+        if package(module) not in ("", importer, "__version__") and depth[package(module)] <= depth[importer]
+    }
+    assert not upward
 
 
-def test_only_public_modules_lie_at_the_top() -> None:
-    assert {path.stem for path in PACKAGE.glob("*.py")} == {"__init__", "__main__", "errors", "serve"}
+@pytest.mark.slow
+def test_the_pure_half_imports_no_models_and_no_ledger_files() -> None:
+    helpers = ("coe.io.", "coe.utils.", *READS_FILES)
+    wrong = {
+        f"{module_of(path)} imports {module}"
+        for path in PACKAGE.rglob("*.py")
+        if is_pure(module_of(path))
+        for module in imports(path)
+        if package(module) and not is_pure(module) and not module.startswith(helpers)
+    }
+    assert not wrong
 
 
-def test_a_kind_of_project_knows_only_the_kind_that_it_extends() -> None:
-    allowed = {"classifiers": {"classifiers"}, "gateway": {"gateway"}, "servers": {"gateway", "servers"}}
-    allowed |= {"opening.py": set(allowed), "project.py": {"classifiers"}}
-    for path in (PACKAGE / "project").rglob("*.py"):
-        used = {name.split(".")[2] for name in imports(path) if name.startswith("coe.project.")}
-        assert used & allowed["opening.py"] <= allowed.get(path.relative_to(PACKAGE / "project").parts[0], set()), path
+def test_only_entry_points_lie_at_the_top() -> None:
+    modules = {path.stem for path in PACKAGE.glob("*.py")}
+    assert modules == {"__init__", "__main__", "api", "errors", "opening", "serve"}
+
+
+def test_a_gateway_without_servers_does_not_know_their_hosting() -> None:
+    for path in (PACKAGE / "gateway").rglob("*.py"):
+        assert "hosting" in path.parts or not any(name.startswith("coe.gateway.hosting") for name in imports(path)), (
+            path
+        )
 
 
 def test_a_step_of_a_report_imports_only_earlier_steps() -> None:
@@ -222,18 +214,11 @@ def test_a_step_of_a_report_imports_only_earlier_steps() -> None:
     for number, step in enumerate(steps):
         forbidden = [*steps[number + 1 :], "summarise"]
         if step == "views":  # They price nothing.
-            forbidden += ["sums", "pricing.bill", "pricing.baseline", "replay"]
+            forbidden += ["sums", "pricing.bill", "pricing.baseline"]
 
-        prefixes = tuple(f"coe.report.{name}" for name in forbidden)
-        for path in (PACKAGE / "report" / step).iterdir():
+        prefixes = tuple(f"coe.ledger.report.{name}" for name in forbidden)
+        for path in (PACKAGE / "ledger/report" / step).iterdir():
             assert path.suffix != ".py" or not any(name.startswith(prefixes) for name in imports(path)), path
-
-
-def test_the_table_has_no_circles() -> None:
-    above: set[str] = set()
-    for name, allowed in IMPORTS.items():
-        assert set(allowed.split()) <= above, f"{name} may import only what stands above it in the table"
-        above.add(name)
 
 
 def test_no_file_imports_itself_through_others() -> None:

@@ -1,4 +1,4 @@
-"""`coe/utils/private_api.py` lists every use of Ray's and uvicorn's private APIs, and none is needed at import."""
+"""`private_api.py` lists every use of Ray's and uvicorn's private APIs, and none is needed at import."""
 
 from __future__ import annotations
 
@@ -14,8 +14,8 @@ from packaging.requirements import Requirement
 from packaging.specifiers import SpecifierSet
 from packaging.version import Version
 
-from coe.utils import private_api as api
-from coe.utils.capabilities import TESTED_VERSIONS
+from coe.serving.cluster import private_api as api
+from coe.serving.cluster.capabilities import TESTED_VERSIONS
 
 ROOT = Path(__file__).parents[2]
 
@@ -49,9 +49,9 @@ def sources():
     """Return the text of every module that mentions Ray or uvicorn, by path."""
     paths = [*ROOT.glob("coe/**/*.py"), *ROOT.glob("deployments/*.py"), *ROOT.glob("deployments/*/*.py")]
     texts = {path.relative_to(ROOT).as_posix(): path.read_text(encoding="utf-8") for path in paths}
-    del texts["coe/utils/capabilities.py"]
-    del texts["coe/utils/private_api.py"]
-    del texts["coe/utils/private_controller.py"]
+    del texts["coe/serving/cluster/capabilities.py"]
+    del texts["coe/serving/cluster/private_api.py"]
+    del texts["coe/serving/cluster/private_controller.py"]
 
     mention = re.compile(r"(import|from) (ray|uvicorn)\b|\"(ray|uvicorn)\.|private_api|RAY_|ServeProtocol")
     return {path: text for path, text in texts.items() if mention.search(text)}
@@ -128,7 +128,7 @@ def private_uses(source):
 def test_no_other_module_uses_an_unlisted_private_api():
     uses = {path: private_uses(text) for path, text in sources().items()}
 
-    assert "coe/deploy/applications.py" in uses
+    assert "coe/serving/cluster/applications.py" in uses
     assert {path: names for path, names in uses.items() if names} == {}
 
 

@@ -1,6 +1,6 @@
 """One check for each use of Ray's and uvicorn's private APIs, so that a new release names what it breaks.
 
-`tests/unit/test_private_api_boundary.py` checks that `coe/utils/private_api.py` lists every use.
+`tests/unit/test_private_api_boundary.py` checks that `coe/serving/cluster/private_api.py` lists every use.
 """
 
 from __future__ import annotations
@@ -25,11 +25,11 @@ from ray import serve
 from ray.serve.schema import ReplicaState, ServeApplicationSchema
 from uvicorn.server import ServerState
 
-from coe.cluster.nodes import HEAD
-from coe.utils import private_api as api
-from coe.utils import private_controller
-from coe.web.serve_bypass import BufferedProtocol
-from coe.web.web_server import TRUSTED_ENV
+from coe.io.web.web_server import TRUSTED_ENV
+from coe.serving.cluster import private_api as api
+from coe.serving.cluster import private_controller
+from coe.serving.cluster.nodes import HEAD
+from coe.serving.http.serve_bypass import BufferedProtocol
 
 RAY_FOLDER = Path(ray.__file__).parent
 CLIENT = "ray.serve._private.client:ServeControllerClient"
@@ -506,7 +506,7 @@ def test_ray_reads_an_environment_variable_that_we_set(name):
 
 @pytest.mark.slow
 def test_rays_command_line_runs_without_its_optional_commands():
-    script = pkgutil.resolve_name("coe.deploy.ray_start").__file__
+    script = pkgutil.resolve_name("coe.serving.cluster.ray_start").__file__
 
     result = subprocess.run([sys.executable, "-P", script, "--help"], capture_output=True, text=True, check=True)
 

@@ -27,9 +27,9 @@ from benchmarks.figures import publish
 from benchmarks.service.disturbances import virtual
 from benchmarks.service.disturbances.virtual import TABLE, Disturbance, serve, with_workload
 from coe.errors import Infeasible
-from coe.report.summarise import summarise
-from coe.report.views.text import render_text
-from coe.simulator.arrivals import poisson
+from coe.ledger.report.summarise import summarise
+from coe.ledger.report.views.text import render_text
+from coe.placement.simulator.arrivals import poisson
 from coe.types import Plan
 from coe.types.causes import main_cause
 from tests.support import factories, plan_case

@@ -29,9 +29,9 @@ from benchmarks.figures import publish
 from benchmarks.service.disturbances.virtual import with_workload
 from benchmarks.service.serving import URL, plan_of, running
 from benchmarks.service.serving_apps import Naive, NaiveMember, last_tier
-from coe.cluster.labels import SERVE_ENV
-from coe.cluster.serve_state import deployment_details
 from coe.serving.app import CascadeArgs, build
+from coe.serving.cluster.labels import SERVE_ENV
+from coe.serving.cluster.serve_state import deployment_details
 
 MODULE = "benchmarks.service.disturbances.on_ray"
 SLO_S = 0.5

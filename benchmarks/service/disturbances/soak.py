@@ -32,11 +32,11 @@ from benchmarks.figures import publish
 from benchmarks.service.disturbances.virtual import with_workload
 from benchmarks.service.serving import URL, plan_of, running
 from benchmarks.service.serving_apps import first_tier, last_tier
-from coe.cluster.labels import SERVE_ENV
-from coe.cluster.serve_state import deployment_details
 from coe.cost.node_room import ROUTER_GIB
 from coe.ledger import read_ledger
 from coe.serving.app import CascadeArgs, build
+from coe.serving.cluster.labels import SERVE_ENV
+from coe.serving.cluster.serve_state import deployment_details
 from coe.types.records import Answer
 
 MODULE = "benchmarks.service.disturbances.soak"

@@ -16,10 +16,10 @@ from dataclasses import dataclass
 
 import numpy as np
 
+from coe.placement.simulator.virtual_clock import run_virtually
 from coe.router.queries import MemberReply, Overloaded, Unanswered, Withdrawn
 from coe.serving.active_plan import ActivePlan
 from coe.serving.surroundings import ModelAccess
-from coe.simulator.virtual_clock import run_virtually
 from coe.types import Placement, Plan
 from coe.types.records import Answer, Record
 from tests.support import factories

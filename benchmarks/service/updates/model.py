@@ -17,14 +17,19 @@ from dataclasses import dataclass, replace
 from typing import Any
 from unittest import mock
 
-from coe.cluster.autoscaler import AutoscalerState
-from coe.cluster.nodes import Node, is_selected
 from coe.deploy import rolling_update
 from coe.deploy.live_cluster import ClusterReading
 from coe.deploy.room import Demand, ReplicaClaim
 from coe.errors import Unavailable
 from coe.router.preemption import Gpu, Resident, moves_to_fit
-from coe.utils.private_api import BuiltApplication, autoscaling_config, deployment_version, max_replicas_per_node
+from coe.serving.cluster.autoscaler import AutoscalerState
+from coe.serving.cluster.nodes import Node, is_selected
+from coe.serving.cluster.private_api import (
+    BuiltApplication,
+    autoscaling_config,
+    deployment_version,
+    max_replicas_per_node,
+)
 
 UNITS = 10_000
 """The parts into which Ray divides each resource."""

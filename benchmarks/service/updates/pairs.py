@@ -11,17 +11,17 @@ from functools import cached_property
 
 import coe
 from benchmarks.planning.small_projects import scaled_profiles, small_project
-from coe.cluster.labels import node_cpus, node_labels
-from coe.cluster.nodes import HEAD, NODE_ID_LABEL, Matching, Node
-from coe.cluster.replica_memory import MEMORY_LABEL, declared_bytes
 from coe.errors import Infeasible
-from coe.planner.pins import Pin
-from coe.scheduler.effort import Effort
-from coe.scheduler.request import PlanRequest
-from coe.scheduler.schedule import schedule
+from coe.placement.effort import Effort
+from coe.placement.request import PlanRequest
+from coe.placement.schedule import schedule
+from coe.placement.solver.pins import Pin
 from coe.serving.app import CascadeArgs, application_on
+from coe.serving.cluster.labels import node_cpus, node_labels
+from coe.serving.cluster.nodes import HEAD, NODE_ID_LABEL, Matching, Node
+from coe.serving.cluster.private_api import BuiltApplication, build_app
+from coe.serving.cluster.replica_memory import MEMORY_LABEL, declared_bytes
 from coe.types import Cascade, Plan, Profiles, Tier
-from coe.utils.private_api import BuiltApplication, build_app
 from tests.support import factories
 
 VOTERS = ("small", "middle", "other")

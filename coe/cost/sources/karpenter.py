@@ -23,7 +23,7 @@ from pathlib import Path
 
 from coe.cost.instance_types import canonical_name, has_attached_gpus
 from coe.errors import InvalidInput, Problem
-from coe.storage.files import read_text
+from coe.io.storage.files import read_text
 from coe.types import Offer
 
 _DAY = re.compile(r"// generated at (\d{4}-\d{2}-\d{2})T")

@@ -22,7 +22,7 @@ from typing import Any
 from coe.cost.rentals import checked
 from coe.cost.sources.options import PriceOptions, PriceReading
 from coe.errors import InvalidInput, Problem
-from coe.storage.files import read_text
+from coe.io.storage.files import read_text
 from coe.types import ApiPrice
 
 MODES = ("chat", "completion", "responses", "embedding", "rerank")

@@ -10,7 +10,7 @@ from pathlib import Path
 from coe.cost import accelerators
 from coe.cost.rentals import Rental
 from coe.cost.sources.options import PriceOptions, PriceReading
-from coe.storage import files
+from coe.io.storage import files
 from coe.types import Offer
 
 

@@ -17,11 +17,11 @@ from coe.cost.sources.spreadsheets import (
     parse_number,
     plain,
 )
-from coe.data.csv_files import check_unique_names
-from coe.data.csv_parser import SEPARATORS, Dialect, detect_dialect, parse_csv
-from coe.data.data_file import DataFile
-from coe.data.parts import reject_malformed
 from coe.errors import InvalidInput, Problem, similar_names
+from coe.io.data.csv_files import check_unique_names
+from coe.io.data.csv_parser import SEPARATORS, Dialect, detect_dialect, parse_csv
+from coe.io.data.data_file import DataFile
+from coe.io.data.parts import reject_malformed
 
 
 @dataclass(frozen=True)

@@ -6,7 +6,7 @@ from coe.deploy.image import own_image
 from coe.deploy.manifests import Fields, without_none
 from coe.deploy.manifests.node_selection import tolerations
 from coe.deploy.manifests.pod_settings import pod_selector, security_context
-from coe.deploy.node_groups import FOLDER, ClusterSetup, cluster_groups, cluster_name, node_groups
+from coe.serving.cluster.node_groups import FOLDER, ClusterSetup, cluster_groups, cluster_name, node_groups
 from coe.types.servers import AnyPlan
 
 BUDGET = "disruption-budget.yaml"

@@ -8,7 +8,7 @@ from __future__ import annotations
 
 from typing import Any
 
-from coe.deploy.node_groups import cluster_name
+from coe.serving.cluster.node_groups import cluster_name
 from coe.types.servers import AnyPlan
 
 AWS_ACCESS = "aws-access.yaml"

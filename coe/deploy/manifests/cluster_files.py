@@ -12,8 +12,6 @@ import yaml
 
 import coe
 from coe.cost import accelerators
-from coe.deploy.gpu_packages import IMAGE_HOST, build_warnings, packages_on_gpus, planned_gpus
-from coe.deploy.hub_token import token_steps
 from coe.deploy.hub_weights import HUB_MODELS, REQUIRE_ENV, hub_members
 from coe.deploy.image import (
     INSTALL_SERVERS,
@@ -48,7 +46,14 @@ from coe.deploy.manifests.load_balancer import LOAD_BALANCER, load_balancer
 from coe.deploy.manifests.mesh import MESH_SERVICE, mesh_service
 from coe.deploy.manifests.pod_settings import LEDGER_VOLUME, new_ledger_claim
 from coe.deploy.manifests.systemd import HEAD_UNIT, WORKER_UNIT, head_unit, worker_unit
-from coe.deploy.node_groups import (
+from coe.deploy.wheel import WHEEL
+from coe.errors import InvalidInput, Problem
+from coe.io.storage.files import PortableDumper
+from coe.members.devices.assignment import LEAST_DRIVER
+from coe.router.scaling import ceiling_usd_per_hour
+from coe.serving.cluster.gpu_packages import IMAGE_HOST, build_warnings, packages_on_gpus, planned_gpus
+from coe.serving.cluster.hub_token import token_steps
+from coe.serving.cluster.node_groups import (
     FOLDER,
     MARK,
     TOKENS,
@@ -65,12 +70,7 @@ from coe.deploy.node_groups import (
     node_groups,
     router_shares_gpu_node,
 )
-from coe.deploy.package import IN_IMAGE
-from coe.deploy.wheel import WHEEL
-from coe.errors import InvalidInput, Problem
-from coe.members.devices.assignment import LEAST_DRIVER
-from coe.router.scaling import ceiling_usd_per_hour
-from coe.storage.files import PortableDumper
+from coe.serving.cluster.package import IN_IMAGE
 from coe.types import Plan, Scaling
 from coe.types.billing import REPORT_SETTINGS
 from coe.types.hardware import provenance

@@ -12,9 +12,9 @@ from typing import Any
 
 import yaml
 
+from coe.cost.money import EXPLICIT_CASCADE
 from coe.deploy.manifests import Fields
-from coe.deploy.node_groups import MARK
-from coe.report.money import EXPLICIT_CASCADE
+from coe.serving.cluster.node_groups import MARK
 
 ESTIMATE_TOLERANCE = 0.2
 """The relative change of an estimate that counts as noise: a factor of 1.25, as for stored timings."""

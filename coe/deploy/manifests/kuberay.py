@@ -19,8 +19,6 @@ import referencing
 import yaml
 from jsonschema.exceptions import best_match
 
-from coe.cluster.labels import node_cpus, node_labels
-from coe.cluster.replica_memory import MEMORY_LABEL, declared_bytes
 from coe.cost.mig import mig_profile
 from coe.cost.node_room import usable_gib
 from coe.deploy.image import for_installed_ray, own_image
@@ -39,7 +37,12 @@ from coe.deploy.manifests.pod_settings import (
     pod_selector,
     security_context,
 )
-from coe.deploy.node_groups import (
+from coe.errors import InvalidInput, Problem
+from coe.io.storage.files import to_yaml
+from coe.router.scaling import Bounds
+from coe.serving.cluster import capabilities
+from coe.serving.cluster.labels import node_cpus, node_labels
+from coe.serving.cluster.node_groups import (
     ALL_ADDRESSES,
     TOKENS,
     TOKENS_THERE,
@@ -53,13 +56,10 @@ from coe.deploy.node_groups import (
     node_groups,
     slugs,
 )
-from coe.errors import InvalidInput, Problem
-from coe.router.scaling import Bounds
-from coe.storage.files import to_yaml
+from coe.serving.cluster.replica_memory import MEMORY_LABEL, declared_bytes
 from coe.types import Access, Offer, Plan, Scaling
 from coe.types.billing import cost_tags
 from coe.types.servers import AnyPlan
-from coe.utils import capabilities
 
 KUBERAY = "1.5.1"
 """The oldest KubeRay whose custom resource has all these fields."""

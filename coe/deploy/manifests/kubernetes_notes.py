@@ -5,7 +5,6 @@ from __future__ import annotations
 from collections.abc import Iterator
 from typing import Any
 
-from coe.cluster.labels import NODE_TYPE_LABEL
 from coe.cost.accelerators import is_slice
 from coe.cost.mig import mig_profile
 from coe.cost.network import zone_advice
@@ -20,8 +19,9 @@ from coe.deploy.manifests.kuberay import (
     tokens_secret,
 )
 from coe.deploy.manifests.pod_settings import ROLE_LABEL, SERVICE_LABEL, api_keys_secret, hub_secret
-from coe.deploy.node_groups import FOLDER, ClusterSetup, api_keys, cluster_groups, cluster_name
 from coe.errors import InvalidInput, Problem
+from coe.serving.cluster.labels import NODE_TYPE_LABEL
+from coe.serving.cluster.node_groups import FOLDER, ClusterSetup, api_keys, cluster_groups, cluster_name
 from coe.types import Plan
 from coe.types.billing import DISK_GB
 from coe.types.servers import AnyPlan

@@ -9,7 +9,7 @@ from coe.deploy.manifests import Fields
 from coe.deploy.manifests.budgets import CONTROLLER_LABEL
 from coe.deploy.manifests.kuberay import tokens_secret
 from coe.deploy.manifests.pod_settings import OWNER_LABEL
-from coe.deploy.node_groups import TOKENS
+from coe.serving.cluster.node_groups import TOKENS
 from coe.types.servers import AnyPlan
 
 KUSTOMIZATION = "kustomization.yaml"

@@ -10,13 +10,14 @@ import shlex
 from collections.abc import Sequence
 from dataclasses import replace
 
-from coe.cluster.labels import accelerator_resource, node_cpus, node_labels
-from coe.cluster.replica_memory import MEMORY_LABEL, declared_bytes
-from coe.deploy.hub_token import TOKEN_THERE
 from coe.deploy.image import INSTALL_COMPILER, INSTALL_PACKAGES, INSTALL_PROGRAM, own_image
 from coe.deploy.manifests import Fields, provider_names, without_none
 from coe.deploy.manifests.cloud_access import google_account, launch_template
-from coe.deploy.node_groups import (
+from coe.errors import InvalidInput, Problem
+from coe.serving.cluster import capabilities
+from coe.serving.cluster.hub_token import TOKEN_THERE
+from coe.serving.cluster.labels import accelerator_resource, node_cpus, node_labels
+from coe.serving.cluster.node_groups import (
     FOLDER,
     ClusterSetup,
     NodeGroup,
@@ -25,11 +26,10 @@ from coe.deploy.node_groups import (
     environment,
     slugs,
 )
-from coe.errors import InvalidInput, Problem
+from coe.serving.cluster.replica_memory import MEMORY_LABEL, declared_bytes
 from coe.types import Offer
 from coe.types.billing import DISK_GB, cost_tags, google_label
 from coe.types.servers import AnyPlan
-from coe.utils import capabilities
 
 AUTH_TOKEN = "~/.ray/auth_token"
 """Where Ray looks for the token that lets a client run code on the cluster, on every machine."""
@@ -143,8 +143,8 @@ def _autoscaler_options(setup: ClusterSetup, max_workers: int) -> Fields:
 
 
 def watch_spot_notice(cloud: str, metadata_url: str, ray_address: str) -> str:
-    """Return the command that starts `coe.cluster.spot_notice` so that it outlives the launcher's SSH session."""
-    watcher = f"python -m coe.cluster.spot_notice {cloud} {metadata_url} {ray_address}"
+    """Return the command that starts `coe.serving.cluster.spot_notice` so that it outlives the launcher's SSH session."""
+    watcher = f"python -m coe.serving.cluster.spot_notice {cloud} {metadata_url} {ray_address}"
     return f"PYTHONPATH={FOLDER} nohup setsid --fork {watcher} < /dev/null >> {SPOT_LOG} 2>&1"
 
 

@@ -10,7 +10,7 @@ from typing import Any
 from coe.deploy.manifests import provider_names
 from coe.deploy.manifests.kuberay import service_ports
 from coe.deploy.manifests.pod_settings import SERVICE_LABEL
-from coe.deploy.node_groups import ClusterSetup, cluster_name, node_groups
+from coe.serving.cluster.node_groups import ClusterSetup, cluster_name, node_groups
 from coe.types import Plan
 from coe.types.billing import cost_tags
 

@@ -6,12 +6,12 @@ from collections import Counter
 from collections.abc import Mapping
 from dataclasses import dataclass
 
-from coe.cluster.labels import node_cpus
-from coe.cluster.ports import REPLICA_PORTS_ENV
 from coe.deploy.manifests import Fields
 from coe.deploy.manifests.pod_settings import pod_selector
-from coe.deploy.node_groups import ClusterSetup, cluster_groups, cluster_name
+from coe.members.servers.ports import REPLICA_PORTS_ENV
 from coe.router.scaling import deployed_placements, replica_bounds, replicas_per_node
+from coe.serving.cluster.labels import node_cpus
+from coe.serving.cluster.node_groups import ClusterSetup, cluster_groups, cluster_name
 from coe.types import Plan
 from coe.types.servers import AnyPlan
 

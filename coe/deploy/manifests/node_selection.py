@@ -2,9 +2,9 @@
 
 from __future__ import annotations
 
-from coe.cluster.labels import NODE_TYPE_LABEL, label_value
 from coe.cost.mig import mig_profile
 from coe.deploy.manifests import Fields, provider_names, without_none
+from coe.serving.cluster.labels import NODE_TYPE_LABEL, label_value
 from coe.types import Offer
 from coe.types.kubernetes import KubernetesSettings
 

@@ -3,7 +3,7 @@
 from __future__ import annotations
 
 from coe.deploy.manifests import Fields
-from coe.deploy.node_groups import ClusterSetup, cluster_name
+from coe.serving.cluster.node_groups import ClusterSetup, cluster_name
 from coe.types.billing import cost_tags
 from coe.types.servers import AnyPlan
 

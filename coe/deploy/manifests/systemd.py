@@ -10,8 +10,8 @@ import sys
 from collections.abc import Mapping, Sequence
 from pathlib import Path
 
-from coe.cluster.labels import NODE_TYPE_LABEL
-from coe.deploy.node_groups import ClusterSetup, cluster_name, environment, node_groups
+from coe.serving.cluster.labels import NODE_TYPE_LABEL
+from coe.serving.cluster.node_groups import ClusterSetup, cluster_name, environment, node_groups
 from coe.types import Plan
 from coe.types.servers import AnyPlan
 

@@ -12,8 +12,8 @@ from typing import Any
 
 import yaml
 
-from coe.deploy.contents import REQUIREMENTS
 from coe.deploy.image import PROGRAM
+from coe.serving.cluster.contents import REQUIREMENTS
 from coe.utils.release import code_digest, release_id
 
 

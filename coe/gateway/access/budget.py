@@ -16,8 +16,8 @@ from coe.gateway.config import LanguageModel
 from coe.gateway.exchange import Exchange
 from coe.gateway.replication.spending import SPENT, SharedSpending
 from coe.gateway.service import GatewayService
+from coe.io.web.limits import ClientLimits, OverLimit
 from coe.types.sums import HOUR_S
-from coe.web.limits import ClientLimits, OverLimit
 
 CHARACTERS_PER_TOKEN = 4
 USUAL_TOKENS = 4_000

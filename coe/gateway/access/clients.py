@@ -16,11 +16,11 @@ from collections.abc import Callable, Mapping
 from dataclasses import dataclass
 from typing import Literal
 
+from coe.io.web.cross_origin import is_from_browser, web_page_rejection
+from coe.io.web.http_client import Header
+from coe.io.web.rate_limiter import RateLimiter
+from coe.io.web.tokens import TOKEN_PREFIX, TokenList
 from coe.types import Access
-from coe.web.cross_origin import is_from_browser, web_page_rejection
-from coe.web.http_client import Header
-from coe.web.rate_limiter import RateLimiter
-from coe.web.tokens import TOKEN_PREFIX, TokenList
 
 Provider = frozenset[str]
 """The servers that a model's addresses are on."""

@@ -6,8 +6,8 @@ from collections.abc import Collection, Iterable, Sequence
 
 import orjson
 
-from coe.web.error_responses import openai_error
-from coe.web.http_client import Header
+from coe.io.web.error_responses import openai_error
+from coe.io.web.http_client import Header
 
 ID, PROVIDERS_ID = b"x-request-id", b"x-provider-request-id"
 """The header with the id of a request here, and the one with that of the provider, which its support asks for."""

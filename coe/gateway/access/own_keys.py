@@ -23,9 +23,9 @@ from coe.gateway.exchange import Exchange
 from coe.gateway.forwarding import billing_name, check_destination, forward, provider_request, read_body
 from coe.gateway.providers import ConnectionPools, Provider
 from coe.gateway.service import GatewayService
-from coe.llm.base_url import OpenAIAddress
-from coe.web.http_client import ConnectionLost
-from coe.web.tokens import new_token
+from coe.io.llm.base_url import OpenAIAddress
+from coe.io.web.http_client import ConnectionLost
+from coe.io.web.tokens import new_token
 
 ASKED_EVERY_S = 3600.0
 """Seconds after which a provider is asked again whether it refuses an invented key."""

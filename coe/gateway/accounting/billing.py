@@ -14,11 +14,11 @@ from coe.cost.tokens import TokenUsage, known_usd, missing_price
 from coe.gateway.accounting.in_flight_calls import BegunCalls
 from coe.gateway.calls import CHEAP, OTHER, Call
 from coe.gateway.config import LanguageModel
+from coe.io.web.clock import now_s
 from coe.ledger import Ledger, LedgerLimits
 from coe.types import TokenPrice
 from coe.types.records import BatchRun, NodeSpan, Record
 from coe.types.sums import HOUR_S
-from coe.web.clock import now_s
 
 log = logging.getLogger("coe.gateway")
 

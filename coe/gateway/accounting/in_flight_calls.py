@@ -18,8 +18,8 @@ from pathlib import Path
 
 from coe.errors import check_version
 from coe.gateway import migrations
+from coe.io.storage.permissions import private_mode
 from coe.ledger.stored import files_in, ledgers_of
-from coe.storage.permissions import private_mode
 
 log = logging.getLogger("coe.gateway")
 

@@ -12,8 +12,8 @@ from coe.gateway.accounting.billing import ledger_path
 from coe.gateway.routes.money import NOBODY, OTHERS, month_of
 from coe.gateway.routes.rent import OPERATOR, Payer, RentPart
 from coe.gateway.service import GatewayService
+from coe.io.storage.versioned import read_number, write_number
 from coe.ledger import Ledger
-from coe.storage.versioned import read_number, write_number
 from coe.types.records import NodeSpan
 from coe.types.servers import ServerPlan
 from coe.types.sums import HOUR_S

@@ -21,7 +21,7 @@ from coe.gateway.replication.store import FolderStore, Store
 from coe.gateway.route_handler import RouteHandler
 from coe.gateway.routes.money import NOBODY, OTHERS, is_of, month_of
 from coe.gateway.routes.state import RouteState
-from coe.storage import files
+from coe.io.storage import files
 
 FORGET = "forget.json"
 """The file with the names that a running gateway is to forget: a JSON list that begins with its version."""

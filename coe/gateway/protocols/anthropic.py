@@ -16,9 +16,9 @@ from coe.cost.tokens import TIME_OUTS
 from coe.gateway.access.clients import Refused
 from coe.gateway.protocols.base import Json, Protocol, event, unknown_fields, untranslatable
 from coe.gateway.routes.answers import is_whole
-from coe.llm.bodies import dumps, loads
-from coe.llm.streams import add_call, assembled, events_in, is_object, new_id, objects_in, whole_events
-from coe.llm.thinking import join_text_parts
+from coe.io.llm.bodies import dumps, loads
+from coe.io.llm.streams import add_call, assembled, events_in, is_object, new_id, objects_in, whole_events
+from coe.io.llm.thinking import join_text_parts
 
 LETTERS_PER_TOKEN, LETTERS_OF_A_PICTURE = 4, 6_000
 SAME = ("temperature", "top_p", "stream")

@@ -7,7 +7,7 @@ from typing import Any
 
 from coe.gateway.access.clients import Refused
 from coe.gateway.exchange import Translation
-from coe.llm.bodies import dumps
+from coe.io.llm.bodies import dumps
 
 Json = Mapping[str, Any]
 

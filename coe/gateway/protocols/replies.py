@@ -7,8 +7,8 @@ from typing import Any, NamedTuple
 
 from coe.gateway.protocols import anthropic, responses
 from coe.gateway.protocols.base import Json
-from coe.llm.streams import assembled, events_in, whole_events, with_plain_texts
-from coe.llm.thinking import strip_thinking
+from coe.io.llm.streams import assembled, events_in, whole_events, with_plain_texts
+from coe.io.llm.thinking import strip_thinking
 
 
 class Reading(NamedTuple):

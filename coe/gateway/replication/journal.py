@@ -18,7 +18,7 @@ import orjson
 
 from coe.errors import NewerVersion, check_version
 from coe.gateway.routes.events import Shared, arguments_of
-from coe.storage.permissions import private_folder, private_mode
+from coe.io.storage.permissions import private_folder, private_mode
 from coe.types import FrozenModel
 
 log = logging.getLogger("coe.gateway")

@@ -9,7 +9,7 @@ from pydantic import TypeAdapter
 
 from coe.gateway.providers import Provider
 from coe.gateway.routes.events import Shared, event, known_version
-from coe.llm.rewrites import Rule
+from coe.io.llm.rewrites import Rule
 
 REFUSED = "refused.json"
 """The name of this state in a store."""
@@ -19,7 +19,7 @@ KEPT_S = 30 * 86_400.0
 
 @dataclass
 class Refusals(Shared):
-    """The rules of `coe.llm.dialect` that were learnt."""
+    """The rules of `coe.io.llm.dialect` that were learnt."""
 
     learnt: dict[str, list[tuple[Rule, float]]] = field(default_factory=dict)
     """Model and address -> its rules, each with the time when it was learnt."""

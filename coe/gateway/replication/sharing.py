@@ -24,14 +24,14 @@ from itertools import islice
 from pathlib import Path
 from typing import Any, Generic, TypeVar
 
+from coe.cost import formatting
 from coe.errors import NewerVersion, Unavailable
 from coe.gateway.replication.journal import Event, Journal, OrphanedJournal, catch_up
 from coe.gateway.replication.store import Store
 from coe.gateway.routes.events import Shared
 from coe.gateway.routes.state import RouteState
 from coe.gateway.routes.sums import carried_sums, is_routine
-from coe.report import formatting
-from coe.web.clock import now_s
+from coe.io.web.clock import now_s
 
 log = logging.getLogger("coe.gateway")
 

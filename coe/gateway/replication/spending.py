@@ -8,7 +8,7 @@ from typing import Annotated
 from pydantic import TypeAdapter
 
 from coe.gateway.routes.events import Shared, event, known_version
-from coe.web.limits import Spending
+from coe.io.web.limits import Spending
 
 SPENT = "spent-today.json"
 """The name of this state in a store."""

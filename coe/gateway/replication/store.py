@@ -16,8 +16,8 @@ from pathlib import Path
 from typing import Protocol
 
 from coe.errors import Unavailable
-from coe.storage import files
-from coe.storage.permissions import private_folder, private_mode
+from coe.io.storage import files
+from coe.io.storage.permissions import private_folder, private_mode
 
 LOCK = "states.lock"
 TIMEOUT_S = 2.0

@@ -25,7 +25,7 @@ import numpy as np
 
 from coe.gateway.routes import facts
 from coe.gateway.routes.schema import MAX_STEPS, allows, canonical
-from coe.llm.answers import as_short_text, read_choice, read_quantity
+from coe.io.llm.answers import as_short_text, read_choice, read_quantity
 from coe.types import ABSTAINED, MISSING_VOTE, IntArray
 from coe.utils.plugins import import_path
 

@@ -5,10 +5,10 @@ from __future__ import annotations
 import math
 from collections.abc import Sequence
 
+from coe.cost import formatting
 from coe.cost.tokens import TokenUsage, call_usd
 from coe.gateway.routes.savings import Cost
-from coe.report import formatting
-from coe.report.views.sections import Table, TableRow
+from coe.ledger.report.views.sections import Table, TableRow
 from coe.types import FrozenModel, TokenPrice
 from coe.types.base import significant
 

@@ -19,6 +19,7 @@ from types import MappingProxyType
 import numpy as np
 
 from coe.cost.model import HOURS_PER_MONTH
+from coe.cost.money import Monthly, dollars
 from coe.cost.tokens import TokenUsage, has_list_price, known_usd, service_tier
 from coe.errors import InvalidInput, Problem
 from coe.gateway.routes.answers import Json, is_whole
@@ -29,7 +30,6 @@ from coe.gateway.routes.logs import LoggedCall
 from coe.gateway.routes.money import Bill, is_few
 from coe.gateway.routes.proof import CHECKED, SAVES_AT_LEAST, Judgement, Proof
 from coe.gateway.routes.state import RouteState
-from coe.report.money import Monthly, dollars
 from coe.types import TokenPrice
 
 Judge = Callable[[Json, Json, Json], Judgement]

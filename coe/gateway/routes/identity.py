@@ -15,7 +15,7 @@ from typing import Any
 
 from coe.gateway.routes.answers import ENDS
 from coe.gateway.routes.money import PART
-from coe.llm.bodies import dumps
+from coe.io.llm.bodies import dumps
 
 _DAYS, _MONTHS = ("|".join(filter(None, names)) for names in (calendar.day_name, calendar.month_name))
 _SHORT_DAYS, _SHORT_MONTHS = ("|".join(filter(None, names)) for names in (calendar.day_abbr, calendar.month_abbr))

@@ -14,9 +14,9 @@ from dataclasses import dataclass
 from typing import Any
 
 from coe.cost.tokens import TokenUsage
-from coe.data.times import MIN_EPOCH_S, parse_timestamp
 from coe.errors import InvalidInput, Problem
 from coe.gateway.routes.answers import COMPARABLE_FIELDS, Json
+from coe.io.data.times import MIN_EPOCH_S, parse_timestamp
 
 _REQUESTS = ("request", "proxy_server_request", "request_body", "body")
 _REPLIES = ("response", "reply", "completion", "response_body", "output")

@@ -25,9 +25,9 @@ from typing import Annotated, NamedTuple
 
 from pydantic import Field
 
+from coe.cost.money import SAME
 from coe.cost.tokens import TokenUsage, call_usd
 from coe.gateway.routes.rent import RentPart
-from coe.report.money import SAME
 from coe.types import TokenPrice
 
 _CONFIDENT = 1.96

@@ -8,7 +8,7 @@ from __future__ import annotations
 from collections.abc import Iterable, Mapping
 from dataclasses import dataclass
 
-from coe.report import formatting
+from coe.cost import formatting
 
 KEEPS_FAILING = 3
 """Calls without a good reply in between after which a model is reported."""

@@ -4,11 +4,11 @@ from __future__ import annotations
 
 from collections.abc import Sequence
 
+from coe.cost import formatting
 from coe.gateway.routes.report import RoutesReport, sections
 from coe.gateway.routes.savings import Cost
-from coe.report import formatting
-from coe.report.views.html import page
-from coe.report.views.plots import Part, bar, bars
+from coe.ledger.report.views.html import page
+from coe.ledger.report.views.plots import Part, bar, bars
 
 MAX_BARS = 12
 """The most clients with a bar; the table has all."""

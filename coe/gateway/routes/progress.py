@@ -5,6 +5,7 @@ from __future__ import annotations
 import math
 from typing import Literal
 
+from coe.cost import formatting
 from coe.gateway.routes.investment import (
     BUDGET_SHARE,
     LOAN_REQUESTS,
@@ -19,7 +20,6 @@ from coe.gateway.routes.money import TaskAccount
 from coe.gateway.routes.proof import SHADOW_STATUSES, WATCHED_AT_FIRST, WATCHED_LATER
 from coe.gateway.routes.route_data import SECONDS_PER_DAY, RouteData
 from coe.gateway.routes.transitions import EVALUATION_INTERVAL
-from coe.report import formatting
 from coe.types import FrozenModel
 
 MIN_TRAFFIC_S = 3600.0

@@ -18,7 +18,7 @@ from dataclasses import dataclass, replace
 from typing import Any, NamedTuple
 
 from coe.cost.tokens import TokenUsage, call_usd
-from coe.llm.bodies import dumps
+from coe.io.llm.bodies import dumps
 from coe.types import TokenPrice
 
 REMEMBERED = 1_000

@@ -13,6 +13,8 @@ from datetime import UTC, datetime, timedelta
 
 from pydantic import Field
 
+from coe.cost import formatting
+from coe.cost.money import SAME
 from coe.cost.tokens import TokenUsage
 from coe.gateway.routes.break_even import ServerBill, break_even, server_bill, servers_table
 from coe.gateway.routes.forwarded import Forwarded, forwarded
@@ -23,9 +25,7 @@ from coe.gateway.routes.proof import CHECKED
 from coe.gateway.routes.savings import Cost, cost_of, headline
 from coe.gateway.routes.state import RouteState
 from coe.gateway.routes.task_names import TaskName, task_names, task_title
-from coe.report import formatting
-from coe.report.money import SAME
-from coe.report.views.sections import Section, Table, TableRow
+from coe.ledger.report.views.sections import Section, Table, TableRow
 from coe.types import FrozenModel, TokenPrice
 from coe.types.records import BatchRun, NodeSpan, Record
 from coe.types.sums import CallSums
@@ -279,7 +279,7 @@ def _interval(alone: Estimate | None) -> str:
 
 
 def sections(report: RoutesReport) -> tuple[Section, ...]:
-    """The sections below the verdict, for `coe.report.views.text` and `coe.report.views.html`."""
+    """The sections below the verdict, for `coe.ledger.report.views.text` and `coe.ledger.report.views.html`."""
     latest = max((month.month for month in report.months), default="")
     routes = [_row(f"{m.total.name}, {m.month}", m.total) for m in report.months]
     clients = [_row(f"{c.name}: {m.total.name}", c) for m in report.months if m.month == latest for c in m.clients]

@@ -9,11 +9,11 @@ from __future__ import annotations
 from collections.abc import Iterable, Sequence
 from datetime import datetime
 
+from coe.cost import formatting
+from coe.cost.money import SAME, dollars
 from coe.gateway.routes.money import Estimate, Month, is_few
 from coe.gateway.routes.proof import Proof
-from coe.report import formatting
-from coe.report.findings.headline import Headline
-from coe.report.money import SAME, dollars
+from coe.ledger.report.findings.headline import Headline
 from coe.types import FrozenModel
 
 MAX_LEFT_OUT = 0.2

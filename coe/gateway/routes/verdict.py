@@ -9,6 +9,7 @@ from __future__ import annotations
 import math
 from collections.abc import Sequence
 
+from coe.cost import formatting
 from coe.errors import Command
 from coe.gateway.routes.config import Route
 from coe.gateway.routes.investment import (
@@ -30,7 +31,6 @@ from coe.gateway.routes.proof import (
     Proof,
     Status,
 )
-from coe.report import formatting
 
 MIN_GAIN = 0.02
 """The smallest drop in relative cost that is worth a longer shadow mode, or an ensemble with more worse replies."""

@@ -11,8 +11,8 @@ from collections.abc import Sequence
 import numpy as np
 import yaml
 
-from coe.data.labels import in_yaml, listed
 from coe.errors import InvalidInput, Problem
+from coe.io.data.labels import in_yaml, listed
 from coe.types import ABSTAINED, BoolArray, IntArray, Member
 
 MAX_CLASSES = 2000

@@ -17,12 +17,12 @@ from typing import Any, NamedTuple
 import numpy as np
 from numpy.typing import NDArray
 
-from coe.data.dataset import DataSet
-from coe.data.formats import read_rows
-from coe.data.labels import spelled
-from coe.data.rows import Rows
-from coe.data.table_files import is_table, read_frame
 from coe.errors import InvalidInput, Problem
+from coe.io.data.dataset import DataSet
+from coe.io.data.formats import read_rows
+from coe.io.data.labels import spelled
+from coe.io.data.rows import Rows
+from coe.io.data.table_files import is_table, read_frame
 from coe.members.base import Checked, make_runner
 from coe.members.checks.class_order import line_with
 from coe.members.predict import answered

@@ -14,8 +14,8 @@ from pathlib import Path
 import numpy as np
 import orjson
 
-from coe.data.records import as_dicts
 from coe.errors import InvalidInput, Problem
+from coe.io.data.records import as_dicts
 from coe.members.base import Batch, Checked, make_runner
 from coe.members.checks.class_order import line_with
 from coe.members.inferred_options import InferredOptions

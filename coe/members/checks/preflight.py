@@ -14,8 +14,8 @@ from pathlib import Path
 
 import numpy as np
 
-from coe.data.dataset import DataSet, content_hashes
 from coe.errors import gathered
+from coe.io.data.dataset import DataSet, content_hashes
 from coe.members.base import Checked, make_runner
 from coe.members.checks.class_order import refuse_other_order
 from coe.members.predict import answered, replies

@@ -1,7 +1,7 @@
 """The self-check: a new replica answers a few rows whose outputs are known.
 
 A certificate covers the outputs on the machine that computed it. Another CPU, GPU or library version may compute
-others. `coe.project.classifiers.serve.check_samples` chooses the rows, which are deployed next to the model's files.
+others. `coe.deploy.up.check_samples` chooses the rows, which are deployed next to the model's files.
 """
 
 from __future__ import annotations

@@ -10,7 +10,7 @@ from typing import Literal
 
 import numpy as np
 
-from coe.data.dataset import DataSet
+from coe.io.data.dataset import DataSet
 from coe.members.base import Checked, make_runner
 from coe.members.checks.output_changes import count_labels, output_changes
 from coe.members.predict import answered, batch_size, replies

@@ -7,7 +7,7 @@ from typing import Any
 import numpy as np
 import orjson
 
-from coe.data.images import made_up
+from coe.io.data.images import made_up
 from coe.members.base import Batch
 from coe.types import Pool
 from coe.types.pool import Column, InputTensor

@@ -6,11 +6,11 @@ import re
 from collections.abc import Iterator
 from contextlib import contextmanager
 
-from coe.data.dataset import DataSet
-from coe.data.records import PLACEHOLDERS, TRUTHS, number
-from coe.data.table import Cells, cell_place
-from coe.data.table_files import read_table
 from coe.errors import InvalidInput, Problem
+from coe.io.data.dataset import DataSet
+from coe.io.data.records import PLACEHOLDERS, TRUTHS, number
+from coe.io.data.table import Cells, cell_place
+from coe.io.data.table_files import read_table
 
 _DECORATION = re.compile(r"[\s,'’_$€£¥%]")
 

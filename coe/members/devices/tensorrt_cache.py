@@ -13,8 +13,8 @@ from collections.abc import Sequence
 from pathlib import Path
 from typing import IO, Any
 
+from coe.io.storage.permissions import private_folder
 from coe.members.remote import cache_folder
-from coe.storage.permissions import private_folder
 
 
 class EngineCache:

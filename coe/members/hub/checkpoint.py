@@ -19,14 +19,14 @@ import transformers
 from huggingface_hub.utils.tqdm import are_progress_bars_disabled, enable_progress_bars
 from transformers.models.auto.modeling_auto import MODEL_FOR_AUDIO_CLASSIFICATION_MAPPING_NAMES as AUDIO_MODELS
 
-from coe.data.audio import FOR_AUDIO
 from coe.errors import CoeError, InvalidInput, Remedy
+from coe.io.data.audio import FOR_AUDIO
+from coe.io.storage.proposed_keys import ModelKeys
 from coe.members.hub.quantization import quantization_method, quantized_error
 from coe.members.hub.source import CONFIG, Source, in_a_line, saved
 from coe.members.label_scores import ADD_MULTI_LABEL, single_label_error
 from coe.members.runners.torch_runner import MADE_ANEW
 from coe.members.scores import not_a_score
-from coe.storage.proposed_keys import ModelKeys
 
 LOCAL = {"local_files_only": True, "trust_remote_code": False}
 NO_LIMIT = 10**9

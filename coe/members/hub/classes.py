@@ -9,8 +9,8 @@ from typing import Any
 
 import numpy as np
 
-from coe.data.labels import decided, folded, listed, pool_classes, spelled
 from coe.errors import InvalidInput, Problem
+from coe.io.data.labels import decided, folded, listed, pool_classes, spelled
 from coe.types import IntArray, Pool, Probabilities
 
 _UNNAMED = re.compile(r"LABEL_\d+")

@@ -10,8 +10,8 @@ import torch
 import transformers
 from numpy.typing import NDArray
 
-from coe.data.labels import spelled
 from coe.errors import Unavailable
+from coe.io.data.labels import spelled
 from coe.members.hub import checkpoint
 from coe.members.hub.classes import ClassMap
 from coe.members.hub.engines import Network

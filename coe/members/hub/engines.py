@@ -27,12 +27,12 @@ import torch
 from numpy.typing import NDArray
 
 from coe.errors import CoeError, Unavailable
+from coe.io.storage import files
 from coe.members.devices.assignment import compute_threads, spare_threads
 from coe.members.devices.float16_on_cpu import evaluation_mode
 from coe.members.devices.local_hardware import cpu_name
 from coe.members.hub.source import in_a_line
 from coe.members.remote import cache_folder, locked
-from coe.storage import files
 from coe.utils.release import release_id
 
 log = logging.getLogger("coe.member")

@@ -18,7 +18,7 @@ from typing import Any, NamedTuple
 import numpy as np
 from numpy.typing import NDArray
 
-from coe.data.images import BadPicture, DecodedImage, from_array, to_8_bits
+from coe.io.data.images import BadPicture, DecodedImage, from_array, to_8_bits
 from coe.members.images.geometry import INTERPOLATIONS, Geometry, Size
 from coe.members.images.options import usual_resize
 from coe.members.images.steps import crop_steps, decode_step

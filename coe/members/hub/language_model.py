@@ -13,7 +13,7 @@ from numpy.typing import NDArray
 from scipy.special import logsumexp
 from transformers.models.auto import modeling_auto
 
-from coe.data.labels import listed, softmax
+from coe.io.data.labels import listed, softmax
 from coe.members.code import fingerprint
 from coe.members.devices.assignment import is_out_of_memory
 from coe.members.devices.float16_on_cpu import evaluation_mode

@@ -10,11 +10,11 @@ from dataclasses import replace
 from typing import Any
 
 from coe.errors import Problem, Remedy
+from coe.io.storage.proposed_keys import ModelKeys
 from coe.members.checks.logged_answers import compared_rows
 from coe.members.hub.language_model import LanguageModel
 from coe.members.hub.replies import PROBES, ReplySample
 from coe.members.hub.reply_labels import UnusableWord
-from coe.storage.proposed_keys import ModelKeys
 
 GENERATED_ROWS = 16
 SHOWN_CHARACTERS = 120

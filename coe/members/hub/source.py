@@ -15,9 +15,9 @@ from typing import Any, Literal
 from pydantic import ConfigDict, Field, ValidationError
 
 from coe.errors import CoeError, InvalidInput, Problem, Remedy, Unavailable, model_location
+from coe.io.storage import files
+from coe.io.storage.proposed_keys import ModelKeys
 from coe.members.remote import cache_folder, resolved
-from coe.storage import files
-from coe.storage.proposed_keys import ModelKeys
 from coe.types import FrozenModel, Member, Pool, PositiveCount
 from coe.types.variants import Variant
 

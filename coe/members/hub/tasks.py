@@ -20,8 +20,8 @@ from numpy.typing import NDArray
 from scipy.special import expit
 
 from coe.cost.gpu_time import Work
-from coe.data import images
-from coe.data.labels import softmax
+from coe.io.data import images
+from coe.io.data.labels import softmax
 from coe.members.code import fingerprint
 from coe.members.devices import torch_work
 from coe.members.devices.assignment import spare_threads

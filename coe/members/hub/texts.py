@@ -12,8 +12,9 @@ from typing import Any
 import numpy as np
 from numpy.typing import NDArray
 
-from coe.data.labels import listed, softmax
 from coe.errors import Remedy
+from coe.io.data.labels import listed, softmax
+from coe.io.storage.proposed_keys import ModelKeys
 from coe.members.devices.assignment import is_out_of_memory
 from coe.members.hub import checkpoint, engines
 from coe.members.hub.classes import ClassMap, class_words
@@ -24,7 +25,6 @@ from coe.members.hub.tasks import Task
 from coe.members.hub.tokenizing import MAX_WINDOWS, Sequences, TextCapacity, TextEncoder, TokenRow
 from coe.members.label_scores import sigmoid_scores
 from coe.members.preprocessing import Step
-from coe.storage.proposed_keys import ModelKeys
 from coe.types import IntArray, Pool, Probabilities
 
 log = logging.getLogger("coe.member")

@@ -13,8 +13,8 @@ from collections.abc import Mapping
 from typing import Any
 
 from coe.errors import InvalidInput, Problem, Remedy, model_location
+from coe.io.storage.proposed_keys import ModelKeys
 from coe.members.images.geometry import INTERPOLATIONS, Geometry, Size
-from coe.storage.proposed_keys import ModelKeys
 from coe.types import Member, Pool
 
 GEOMETRY_OPTIONS = ("resize", "crop", "interpolation")

@@ -16,8 +16,8 @@ from typing import Any
 import numpy as np
 import scipy  # It imports its subpackages on first use.
 
-from coe.data.dataset import DataSet
 from coe.errors import InvalidInput, Problem
+from coe.io.data.dataset import DataSet
 from coe.members.base import make_runner
 from coe.members.checks.class_order import in_likely_order, line_with
 from coe.members.images.geometry import Geometry

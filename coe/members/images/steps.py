@@ -7,8 +7,8 @@ from collections.abc import Callable, Iterable, Sequence
 from functools import partial
 from typing import Any
 
-from coe.data.images import MIN_DECODED_SIDE as MIN_DECODED_SIDE
-from coe.data.images import DecodedImage, decode, is_large, to_8_bits
+from coe.io.data.images import MIN_DECODED_SIDE as MIN_DECODED_SIDE
+from coe.io.data.images import DecodedImage, decode, is_large, to_8_bits
 from coe.members.base import Batch, BatchReply
 from coe.members.devices.assignment import placed, spare_threads
 from coe.members.images.geometry import Geometry, Resized, ResizeMethod

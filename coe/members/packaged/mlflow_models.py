@@ -15,8 +15,8 @@ from typing import Any
 from urllib.parse import quote
 
 from coe.errors import InvalidInput, Problem, Unavailable
+from coe.io.storage import files
 from coe.members.packaged.copies import COPIES, make_copy
-from coe.storage import files
 
 MLMODEL = "MLmodel"
 FLAVORS = {

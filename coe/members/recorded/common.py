@@ -121,7 +121,7 @@ def drawn_splits(items: NDArray[np.str_], shares: dict[str, float], seed: int) -
 
 def rows_of(path: Path) -> tuple[list[str], list[list[str]]]:
     """Header and rows of a CSV file, plain or gzipped."""
-    from coe.data.csv_tables import read_csv
+    from coe.io.data.csv_tables import read_csv
 
     header, rows, _ = read_csv(path)
     return header, rows
@@ -129,7 +129,7 @@ def rows_of(path: Path) -> tuple[list[str], list[list[str]]]:
 
 def arrays_of(path: Path, *needed: str) -> dict[str, NDArray[np.generic]]:
     """The arrays of an NPZ file; `InvalidInput` where one of `needed` is missing."""
-    from coe.storage.files import read_npz
+    from coe.io.storage.files import read_npz
 
     arrays = read_npz(path)
     lacking = [name for name in needed if name not in arrays]

@@ -5,8 +5,8 @@ from __future__ import annotations
 import string
 from collections.abc import Callable
 
-from coe.data.labels import spelled
-from coe.llm.answers import as_number, as_words, boxed, read_choice, read_number
+from coe.io.data.labels import spelled
+from coe.io.llm.answers import as_number, as_words, boxed, read_choice, read_number
 from coe.utils.plugins import resolve
 
 Extract = Callable[[str], str | None]

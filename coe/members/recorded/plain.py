@@ -14,10 +14,10 @@ from pathlib import Path
 import numpy as np
 from numpy.typing import NDArray
 
-from coe.data.cells import WHOLE
-from coe.data.labels import alike, listed, spelled
-from coe.data.table import plainly_named
 from coe.errors import InvalidInput, Problem, Unavailable
+from coe.io.data.cells import WHOLE
+from coe.io.data.labels import alike, listed, spelled
+from coe.io.data.table import plainly_named
 from coe.members.recorded.common import (
     PredictionOptions,
     Recorded,

@@ -15,8 +15,8 @@ from pathlib import Path
 import numpy as np
 from numpy.typing import NDArray
 
-from coe.data.dataset import content_hashes
 from coe.errors import InvalidInput, Problem
+from coe.io.data.dataset import content_hashes
 from coe.members.recorded.columns import column_of
 from coe.members.recorded.common import (
     PredictionOptions,

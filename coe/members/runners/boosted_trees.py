@@ -21,9 +21,9 @@ from typing import Any, ClassVar
 import numpy as np
 from numpy.typing import NDArray
 
-from coe.data.labels import known_by_order, listed, pool_classes, spelled, spread
-from coe.data.records import cells_of, column_name
 from coe.errors import InvalidInput, Problem, model_location
+from coe.io.data.labels import known_by_order, listed, pool_classes, spelled, spread
+from coe.io.data.records import cells_of, column_name
 from coe.members.base import Batch, BatchReply, Runner
 from coe.members.features import NUMBERS, Cells, Features, named
 from coe.members.remote import resolved

@@ -14,9 +14,9 @@ from typing import Any
 
 import numpy as np
 
-from coe.data.labels import spelled
-from coe.data.records import TRUTHS, is_gap, number
 from coe.errors import InvalidInput, Problem
+from coe.io.data.labels import spelled
+from coe.io.data.records import TRUTHS, is_gap, number
 from coe.types.pool import Column
 
 

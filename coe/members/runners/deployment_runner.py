@@ -1,7 +1,7 @@
 """A model that is a Ray Serve deployment: the form of its items and outputs, and paced calls from outside a service.
 
 An item is an array, a dict or tuple of arrays, a text, a dict with a table's row, or the bytes of an image file. The
-outputs are read like those of a function. `coe.cluster.deployment_client` makes the calls.
+outputs are read like those of a function. `coe.serving.cluster.deployment_client` makes the calls.
 """
 
 from __future__ import annotations
@@ -15,10 +15,10 @@ from typing import Any, Protocol
 
 import numpy as np
 
-from coe.data.input_tensors import split_tensors
-from coe.data.labels import listed
-from coe.data.records import as_dicts
 from coe.errors import InvalidInput, Problem, Unavailable, did_you_mean, model_location
+from coe.io.data.input_tensors import split_tensors
+from coe.io.data.labels import listed
+from coe.io.data.records import as_dicts
 from coe.members.base import Batch, Runner
 from coe.members.deployment_entry import options_of
 from coe.members.pickles import load_function, loading, verified
@@ -31,7 +31,7 @@ ITEMS_AT_ONCE = 16
 MAX_ATTEMPTS = 3
 BACKOFF_S = 1.0
 """The least pause after Serve has rejected a call because its queue is full."""
-_CONNECTOR = "coe.deploy.deployment_access:open_deployment"
+_CONNECTOR = "coe.serving.cluster.deployment_access:open_deployment"
 """Imported on first use, like the runners themselves, because it needs Ray."""
 
 

@@ -21,8 +21,9 @@ from typing import Any
 import numpy as np
 from numpy.typing import NDArray
 
-from coe.data.labels import softmax
 from coe.errors import Command, InvalidInput, Problem, Unavailable, model_location
+from coe.io.data.labels import softmax
+from coe.io.storage.files import read_npz
 from coe.members.base import Batch, BatchReply, Runner
 from coe.members.devices.assignment import spare_threads
 from coe.members.embedding_store import EncoderId, current_store
@@ -30,7 +31,6 @@ from coe.members.label_scores import sigmoid_scores
 from coe.members.remote import resolved
 from coe.members.runners.encoder_gated import GATED_HEAD, EncodedTexts, GatedHead
 from coe.members.runners.encoder_layers import EXITS, Exit, LayerStack, TokenIds, layer_file, open_session, unit_length
-from coe.storage.files import read_npz
 from coe.types import Member, Pool, Probabilities
 
 try:

@@ -32,10 +32,10 @@ import numpy as np
 from numpy.typing import NDArray
 from pydantic import Field, ValidationError
 
-from coe.data.labels import listed
-from coe.data.records import as_numbers
-from coe.data.tensor_bytes import DTYPES, decoded, encoded, is_fractional
 from coe.errors import InvalidInput, Problem, Unavailable, model_location
+from coe.io.data.labels import listed
+from coe.io.data.records import as_numbers
+from coe.io.data.tensor_bytes import DTYPES, decoded, encoded, is_fractional
 from coe.members.base import Batch, Runner
 from coe.members.column_tensors import DATATYPES, TABLE, ColumnTensors
 from coe.members.runners.output_reader import OutputReader

@@ -8,8 +8,8 @@ from typing import Any
 
 import numpy as np
 
-from coe.data.labels import listed, spelled
 from coe.errors import InvalidInput, Problem, did_you_mean, model_location
+from coe.io.data.labels import listed, spelled
 from coe.members.label_scores import checked_scores
 from coe.types import Member, Probabilities
 

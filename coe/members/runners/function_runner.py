@@ -20,9 +20,9 @@ from typing import Any
 
 import numpy as np
 
-from coe.data.images import MIN_DECODED_SIDE, BadPicture, decode, decoded_pixels, is_large
-from coe.data.input_tensors import split_tensors
-from coe.data.records import as_dicts
+from coe.io.data.images import MIN_DECODED_SIDE, BadPicture, decode, decoded_pixels, is_large
+from coe.io.data.input_tensors import split_tensors
+from coe.io.data.records import as_dicts
 from coe.members.base import Batch, BatchReply, Runner
 from coe.members.code import imported
 from coe.members.pickles import load_function, pickled_files

@@ -11,8 +11,8 @@ from typing import Any
 import numpy as np
 from numpy.typing import NDArray
 
-from coe.data.labels import softmax
 from coe.errors import Unavailable
+from coe.io.data.labels import softmax
 from coe.members.runners.boosted_trees import BoostedTreesRunner
 from coe.types import IntArray
 

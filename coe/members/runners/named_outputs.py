@@ -15,8 +15,8 @@ from typing import Any
 
 import numpy as np
 
-from coe.data.labels import listed, pool_classes, spelled
 from coe.errors import InvalidInput, Problem
+from coe.io.data.labels import listed, pool_classes, spelled
 from coe.types import Pool, Probabilities
 
 

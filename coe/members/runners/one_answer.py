@@ -7,8 +7,8 @@ from typing import Any
 
 import numpy as np
 
-from coe.data.labels import listed
 from coe.errors import InvalidInput, Problem, Remedy
+from coe.io.data.labels import listed
 from coe.members.label_scores import ADD_MULTI_LABEL
 from coe.members.scores import ADD_THRESHOLD, UnexpectedScore
 from coe.types import IntArray

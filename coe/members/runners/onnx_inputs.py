@@ -8,8 +8,8 @@ from typing import Any
 import numpy as np
 from numpy.typing import NDArray
 
-from coe.data.records import cells_of
 from coe.errors import InvalidInput, Problem
+from coe.io.data.records import cells_of
 from coe.members.base import Batch
 from coe.members.features import NUMBERS, Cells, Features, text_reader
 from coe.members.runners.onnx_layout import Layout, agrees, layout_for

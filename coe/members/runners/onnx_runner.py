@@ -32,7 +32,8 @@ import numpy as np
 from numpy.typing import NDArray
 
 from coe.cost.gpu_time import Work
-from coe.data.labels import (
+from coe.errors import InvalidInput, Problem, Unavailable, model_location
+from coe.io.data.labels import (
     Logits,
     Scores,
     both_classes,
@@ -42,7 +43,6 @@ from coe.data.labels import (
     spread,
     with_names,
 )
-from coe.errors import InvalidInput, Problem, Unavailable, model_location
 from coe.members.base import Batch, BatchReply, Runner
 from coe.members.code import weight_files
 from coe.members.devices.assignment import CPU, placed_on, spare_threads

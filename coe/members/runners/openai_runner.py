@@ -35,13 +35,13 @@ import numpy as np
 from pydantic import ValidationError
 
 from coe.cost.tokens import TIME_OUTS, TokenUsage
-from coe.data.labels import in_yaml, listed
 from coe.errors import InvalidInput, Problem, Unavailable, model_location
-from coe.llm.answers import without_late_answers
-from coe.llm.base_url import CHAT, OpenAIAddress
-from coe.llm.dialect import Dialect
-from coe.llm.retry_after import retry_after_s
-from coe.llm.thinking import strip_thinking
+from coe.io.data.labels import in_yaml, listed
+from coe.io.llm.answers import without_late_answers
+from coe.io.llm.base_url import CHAT, OpenAIAddress
+from coe.io.llm.dialect import Dialect
+from coe.io.llm.retry_after import retry_after_s
+from coe.io.llm.thinking import strip_thinking
 from coe.members.base import Batch, BatchReply, Runner, row_numbers
 from coe.members.hub.classes import class_words
 from coe.members.remote import resolved

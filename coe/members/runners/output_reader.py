@@ -8,12 +8,12 @@ from typing import Any
 import numpy as np
 from numpy.typing import NDArray
 
-from coe.data.labels import Scores, both_classes, is_one_output, named, pool_classes, spread, with_names
 from coe.errors import InvalidInput, Problem, Remedy, model_location
+from coe.io.data.labels import Scores, both_classes, is_one_output, named, pool_classes, spread, with_names
+from coe.io.storage.proposed_keys import ModelKeys
 from coe.members.runners.function_labels import function_scores
 from coe.members.runners.named_outputs import NamedOutputs
 from coe.members.scores import UnexpectedScore, score_cut
-from coe.storage.proposed_keys import ModelKeys
 from coe.types import Member, Pool, Probabilities
 
 _MIN_ORDER_ROWS = 16

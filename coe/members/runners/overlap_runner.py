@@ -13,11 +13,11 @@ from pathlib import Path
 
 import numpy as np
 
-from coe.data.labels import softmax
-from coe.data.records import as_dicts
+from coe.io.data.labels import softmax
+from coe.io.data.records import as_dicts
+from coe.io.storage import files
 from coe.members.base import Batch, Runner
 from coe.members.remote import resolved
-from coe.storage import files
 from coe.types import FloatArray, FrozenModel, Member, Pool, Probabilities
 
 MODEL = "model.json"

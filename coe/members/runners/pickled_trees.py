@@ -8,7 +8,7 @@ from collections.abc import Sequence
 from pathlib import Path
 from typing import Any
 
-from coe.data.labels import spelled
+from coe.io.data.labels import spelled
 from coe.members.base import RUNNERS, Runner
 from coe.types import Member, Pool
 from coe.utils.plugins import import_path

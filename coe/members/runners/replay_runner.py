@@ -10,11 +10,11 @@ from pathlib import Path
 
 import numpy as np
 
-from coe.data.labels import spelled
 from coe.errors import InvalidInput, Problem, model_location
+from coe.io.data.labels import spelled
+from coe.io.storage.files import read_predictions
 from coe.members.base import Batch, BatchReply, Runner, row_numbers
 from coe.members.remote import resolved
-from coe.storage.files import read_predictions
 from coe.types import ABSTAINED, MISSING_VOTE, IntArray, Member, Pool, Probabilities
 from coe.types.tables import PredictionTable
 

@@ -4,7 +4,7 @@ After any thinking is removed, the first of these forms that names a class decid
 
     unsafe                          the whole reply, in any letter case and with any punctuation around it
     unsafe\nS1                      its first lines
-    ... The answer is unsafe.       a stated answer, as in `coe.llm.answers.read_choice`
+    ... The answer is unsafe.       a stated answer, as in `coe.io.llm.answers.read_choice`
     {"verdict": "unsafe"}           fields: JSON, ``Safety: Unsafe`` or ``<score> unsafe </score>``
     Unsafe, because ...             its first words, if punctuation follows them
     The text is unsafe.             a first sentence of this form
@@ -19,9 +19,9 @@ import string
 from collections import defaultdict
 from collections.abc import Callable, Iterable, Iterator, Mapping, Sequence
 
-from coe.data.labels import folded, spelled
-from coe.llm.answers import LONGEST, read_choice
-from coe.llm.thinking import MISTRAL_START, THINKING_START, strip_thinking
+from coe.io.data.labels import folded, spelled
+from coe.io.llm.answers import LONGEST, read_choice
+from coe.io.llm.thinking import MISTRAL_START, THINKING_START, strip_thinking
 
 _AROUND = string.whitespace + ".,;:!?\"'`*_()[]{}“”‘’"
 _MARKUP = re.compile(r"[\"'`*{}]")

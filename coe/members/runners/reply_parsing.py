@@ -6,9 +6,9 @@ import re
 import string
 from collections.abc import Callable, Sequence
 
-from coe.data.labels import spelled
 from coe.errors import InvalidInput, Problem
-from coe.llm.answers import read_choice
+from coe.io.data.labels import spelled
+from coe.io.llm.answers import read_choice
 from coe.members.recorded.extract import Extract, extraction
 
 Read = Callable[[str], int | None]
@@ -27,7 +27,7 @@ def reader(
 ) -> Read:
     """The reader of replies for these options.
 
-    extract: ``choice`` (the reply's stated answer: `coe.llm.answers.read_choice`), ``mention`` (the one class that
+    extract: ``choice`` (the reply's stated answer: `coe.io.llm.answers.read_choice`), ``mention`` (the one class that
     occurs in the reply, even in a refusal), ``whole``, ``letter``, ``number``, ``boxed`` (`coe.members.recorded.extract`), or a
     dotted path. pattern: a regular expression with one group instead; its last match counts. normalise: a function applied to
     answer and class names before they are compared, without regard to case and to punctuation around them. letters: the answer is

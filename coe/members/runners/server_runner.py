@@ -13,17 +13,17 @@ import httpx
 import numpy as np
 
 from coe.errors import Unavailable
-from coe.llm.base_url import OpenAIAddress
+from coe.io.llm.base_url import OpenAIAddress
 from coe.members.base import Batch, BatchReply
 from coe.members.devices import local_hardware
 from coe.members.devices.assignment import placed
 from coe.members.interface import ServerLost
 from coe.members.runners.openai_runner import OpenAIRunner
 from coe.members.server_entry import server_of
-from coe.servers.command import Command
-from coe.servers.server import ServerSpec
-from coe.servers.status import Endpoint
-from coe.servers.supervisor import Supervisor
+from coe.members.servers.command import Command
+from coe.members.servers.server import ServerSpec
+from coe.members.servers.status import Endpoint
+from coe.members.servers.supervisor import Supervisor
 from coe.types import Member, Pool
 from coe.types.servers import MAX_SERVER_BATCH, ServerPlacement
 

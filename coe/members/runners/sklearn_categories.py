@@ -8,7 +8,7 @@ from typing import Any
 
 import numpy as np
 
-from coe.data.records import PLACEHOLDERS, is_gap
+from coe.io.data.records import PLACEHOLDERS, is_gap
 from coe.members.features import NUMBERS, Cells
 from coe.members.runners.categories import Categories
 from coe.types.pool import Column

@@ -14,11 +14,11 @@ from sklearn.pipeline import Pipeline
 from sklearn.preprocessing import FunctionTransformer, LabelBinarizer, LabelEncoder
 from sklearn.utils import get_tags
 
-from coe.data.labels import listed
 from coe.errors import InvalidInput, Problem, Remedy
+from coe.io.data.labels import listed
+from coe.io.storage.proposed_keys import ModelKeys
 from coe.members.runners.pickled_trees import is_booster
 from coe.members.runners.sklearn_categories import first_steps
-from coe.storage.proposed_keys import ModelKeys
 
 
 class _Step(BaseEstimator):  # type: ignore[misc]

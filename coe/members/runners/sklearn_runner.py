@@ -29,9 +29,11 @@ from typing import Any
 import numpy as np
 from numpy.typing import NDArray
 
-from coe.data.labels import certain, known_by_order, listed, pool_classes, softmax, spelled, spread
-from coe.data.records import as_frame, cells_of, columns_called, texts_of
 from coe.errors import InvalidInput, Problem, Remedy, Unavailable, model_location
+from coe.io.data.labels import certain, known_by_order, listed, pool_classes, softmax, spelled, spread
+from coe.io.data.records import as_frame, cells_of, columns_called, texts_of
+from coe.io.storage.files import write_atomically
+from coe.io.storage.proposed_keys import ModelKeys
 from coe.members import pickles
 from coe.members.base import ANY_TEXT, Batch, BatchReply, Runner, text_column_key
 from coe.members.code import make_importable, model_files, weight_files
@@ -51,8 +53,6 @@ from coe.members.runners.sklearn_categories import (
 )
 from coe.members.runners.svm_votes import is_libsvm_classifier, margins_and_answers
 from coe.members.scores import not_a_score, placeholder_pool, score_cut
-from coe.storage.files import write_atomically
-from coe.storage.proposed_keys import ModelKeys
 from coe.types import IntArray, Member, Pool, Probabilities
 from coe.types.pool import Column
 

@@ -12,9 +12,9 @@ import numpy as np
 import torch
 from torch.utils._pytree import tree_leaves, tree_map
 
-from coe.data.images import decode
-from coe.data.input_tensors import Tensors, split_tensors
-from coe.data.records import as_dicts
+from coe.io.data.images import decode
+from coe.io.data.input_tensors import Tensors, split_tensors
+from coe.io.data.records import as_dicts
 from coe.members.interface import Batch
 from coe.types import Pool
 

@@ -21,9 +21,9 @@ from typing import Any, TypeVar
 import numpy as np
 
 from coe.cost.gpu_time import Work
-from coe.data.input_tensors import split_tensors
-from coe.data.labels import MAX_SUM_ERROR, Logits, are_probabilities, both_classes, is_one_output
 from coe.errors import InvalidInput, Problem, Unavailable, model_location
+from coe.io.data.input_tensors import split_tensors
+from coe.io.data.labels import MAX_SUM_ERROR, Logits, are_probabilities, both_classes, is_one_output
 from coe.members.base import Batch, BatchReply, Runner, blank_batch
 from coe.members.code import fingerprint, imported
 from coe.members.devices.assignment import CPU, compute_threads, placed_on, spare_threads

@@ -23,9 +23,10 @@ import numpy as np
 from numpy.typing import NDArray
 
 from coe.cost.gpu_time import Work
-from coe.data.labels import listed
-from coe.data.records import as_dicts
 from coe.errors import Remedy, Unavailable
+from coe.io.data.labels import listed
+from coe.io.data.records import as_dicts
+from coe.io.storage.proposed_keys import ModelKeys
 from coe.members.base import Batch, BatchReply, Runner
 from coe.members.devices.assignment import compute_threads, placed
 from coe.members.devices.fitness import RUNS, GpuFitness, graph_fitness
@@ -35,7 +36,6 @@ from coe.members.hub.tokenizing import Sequences, TextCapacity
 from coe.members.preprocessing import Step
 from coe.members.runners.onnx_activation import read_nodes
 from coe.members.scores import not_a_score
-from coe.storage.proposed_keys import ModelKeys
 from coe.types import IntArray, Member, Pool, Probabilities
 
 try:

@@ -13,9 +13,9 @@ from safetensors import torch as tensors
 from torch import Tensor, nn
 
 from coe.errors import InvalidInput, Problem
+from coe.io.storage.files import write_atomically
 from coe.methods.freeze_inference.blocks import Blocks, device_of, run, split
 from coe.methods.freeze_inference.exits import Exit
-from coe.storage.files import write_atomically
 from coe.utils.plugins import import_path
 
 

@@ -10,6 +10,7 @@ from pathlib import Path
 
 import numpy as np
 
+from coe.cost.formatting import duration
 from coe.errors import InvalidInput, Problem
 from coe.project.folder import ProjectFolder
 from coe.project.load.exports import Series, read_series
@@ -18,7 +19,6 @@ from coe.project.load.ledger import is_ledger_path, planned_series, read_ledger_
 from coe.project.load.settings import LEDGER, LoadSettings
 from coe.project.load.summing import Part, add_up, covered_seconds
 from coe.project.load.units import ARRIVALS, COUNT, COUNTER, Unit, fits_values, is_rising, parse_unit, unit_in_name
-from coe.report.formatting import duration
 from coe.types import BoolArray, FloatArray
 from coe.types.loads import DAY_S, LoadCurve, rate_text
 

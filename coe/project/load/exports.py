@@ -16,14 +16,14 @@ from zoneinfo import ZoneInfo
 
 import numpy as np
 
-from coe.data.csv_files import csv_records
-from coe.data.label_column import words
-from coe.data.times import is_time, parse_times
 from coe.errors import InvalidInput, Problem
+from coe.io.data.csv_files import csv_records
+from coe.io.data.label_column import words
+from coe.io.data.times import is_time, parse_times
+from coe.io.storage.files import read_text
 from coe.project.load.numbers import MISSING, is_number, parse_numbers
 from coe.project.load.settings import LoadSettings
 from coe.project.load.units import ARRIVALS, COUNT, COUNTER, PER_SECOND, Unit, fits_values, parse_unit, unit_in_name
-from coe.storage.files import read_text
 from coe.types import FloatArray
 
 ALL_SERIES = "all"

@@ -11,18 +11,18 @@ from typing import NamedTuple
 import numpy as np
 
 from coe.errors import Command, InvalidInput, Problem
+from coe.io.storage.versioned import read_fields, write_fields
 from coe.ledger import LedgerReader, plans_in
 from coe.ledger.reading import readers_by_plan
+from coe.ledger.report.pricing.timeline import is_stand_in
+from coe.ledger.report.speeds import is_deviation
+from coe.placement.evidence import awaited_before_falling
 from coe.project.cache import ProjectCache
 from coe.project.layout import LEDGER
 from coe.project.load.exports import Series
 from coe.project.load.units import PER_SECOND
 from coe.project.reading import lock_reader
 from coe.project.served_plan import last_served
-from coe.report.pricing.timeline import is_stand_in
-from coe.report.speeds import is_deviation
-from coe.scheduler.evidence import awaited_before_falling
-from coe.storage.versioned import read_fields, write_fields
 from coe.types.base import significant
 from coe.types.sums import HOUR_S, Period, cut, seconds_in, union
 

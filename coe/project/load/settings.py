@@ -9,10 +9,10 @@ from zoneinfo import ZoneInfo, ZoneInfoNotFoundError
 from pydantic import AfterValidator, BeforeValidator, ValidationError, model_validator
 
 from coe.errors import did_you_mean
+from coe.io.storage.parsing import flow_yaml
 from coe.project.entries import as_tuple
 from coe.project.load.units import parse_unit
 from coe.project.quantities import per_second, seconds
-from coe.storage.parsing import flow_yaml
 from coe.types.base import ExtendedModel
 from coe.types.loads import MAX_PEAK_TO_MEAN
 

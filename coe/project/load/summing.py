@@ -15,8 +15,8 @@ from typing import NamedTuple
 
 import numpy as np
 
-from coe.data.label_column import words
 from coe.errors import InvalidInput, Problem
+from coe.io.data.label_column import words
 from coe.project.load.exports import ALL_SERIES, Series
 from coe.project.load.intervals import Intervals
 from coe.project.load.settings import LoadSettings

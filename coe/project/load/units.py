@@ -10,7 +10,7 @@ from typing import Literal, NamedTuple
 
 import numpy as np
 
-from coe.data.label_column import words
+from coe.io.data.label_column import words
 from coe.types import FloatArray
 
 

@@ -8,7 +8,7 @@ import httpx
 from starlette.responses import Response
 from starlette.types import ASGIApp
 
-from coe.web.error_responses import error_response
+from coe.io.web.error_responses import error_response
 
 PAGES = ("", "live.json", "report", "metrics", "plan", "healthz", "readyz")
 _FORWARDED_HEADERS = ("accept", "authorization")

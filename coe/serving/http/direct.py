@@ -14,9 +14,9 @@ from functools import lru_cache
 from http.client import responses
 from typing import TYPE_CHECKING, ClassVar
 
+from coe.io.web.web_server import BODY_S
 from coe.router.queries import CLIENT_IS_GONE
-from coe.web.serve_bypass import ServeProtocol
-from coe.web.web_server import BODY_S
+from coe.serving.http.serve_bypass import ServeProtocol
 
 if TYPE_CHECKING:  # `coe check` probes this protocol, and should not import FastAPI for that
     from coe.serving.http.direct_routes import DirectRequest, DirectRoutes

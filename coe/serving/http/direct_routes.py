@@ -18,16 +18,16 @@ from starlette.requests import Request
 from starlette.responses import Response
 
 from coe.errors import InvalidInput, Problem
+from coe.io.web.access import AccessMiddleware, guarded_path
+from coe.io.web.error_responses import error_response
+from coe.io.web.request_context import RequestContext
+from coe.io.web.web_server import BODY_S
 from coe.router.queries import Answers, AnswersCallback, Item, Overloaded, Submit
 from coe.serving.http.byte_budget import SMALL_BYTES, Claim
 from coe.serving.http.large_bodies import LARGE_BYTES
 from coe.serving.http.protocol import Service, TooSlow, with_test_mark
 from coe.serving.http.request_codecs import FAULT, Form, Forms, Reply
 from coe.serving.http.truncation import MAX_CHARS_IN_EVENT_LOOP, reject_long_texts
-from coe.web.access import AccessMiddleware, guarded_path
-from coe.web.error_responses import error_response
-from coe.web.request_context import RequestContext
-from coe.web.web_server import BODY_S
 
 log = logging.getLogger("coe.router")
 
@@ -66,8 +66,8 @@ class DirectRoutes:
 
     Attributes:
         prefix: The route prefix at which Ray Serve has mounted the application.
-        loop: The application's event loop. `coe.web.serve_bypass` sets it and `prefix` during the first request, and
-            the direct path is unused until then.
+        loop: The application's event loop. `coe.serving.http.serve_bypass` sets it and `prefix` during the first
+            request, and the direct path is unused until then.
         parse_head: A cached function that parses a request's head, or returns None if the request is not plain.
             Clear its cache when the plan changes.
     """

@@ -9,19 +9,19 @@ from typing import TYPE_CHECKING
 
 from fastapi import FastAPI, Response
 
+from coe.io.web.access import AccessPolicy
+from coe.io.web.access_log import access_logger
 from coe.router.queries import Submit
 from coe.serving.http.direct import DirectProtocol
 from coe.serving.http.handle_api import HandleApi
 from coe.serving.http.live_page import AllMetrics
 from coe.serving.http.protocol import Service
+from coe.serving.http.protocol_probe import tune_web_server
+from coe.serving.http.serve_bypass import ServeBypass
 from coe.serving.http.v2.rpc import V2Rpc
 from coe.serving.http.web import application
 from coe.serving.live_totals import LiveTotals
 from coe.types import Plan
-from coe.web.access import AccessPolicy
-from coe.web.access_log import access_logger
-from coe.web.protocol_probe import tune_web_server
-from coe.web.serve_bypass import ServeBypass
 
 if TYPE_CHECKING:
     from opentelemetry.trace import Tracer

@@ -18,10 +18,13 @@ from typing import Any
 
 import numpy as np
 
-from coe.data.images import as_png
-from coe.data.input_tensors import split_into_items
-from coe.data.records import RecordReader
 from coe.errors import InvalidInput, NotAnswered, Problem
+from coe.io.data.images import as_png
+from coe.io.data.input_tensors import split_into_items
+from coe.io.data.records import RecordReader
+from coe.io.web.access import AccessPolicy
+from coe.io.web.access_log import log_line
+from coe.io.web.request_context import TEST_HEADER, RequestContext, UniqueIds
 from coe.router.queries import Answers, Overloaded, Unanswered
 from coe.serving.http import predict_api
 from coe.serving.http.image_items import PictureReader
@@ -30,9 +33,6 @@ from coe.serving.http.protocol import Service, check_count, parsed_json, refused
 from coe.serving.http.top_classes import validate_top_k
 from coe.serving.http.truncation import ask_within_limits
 from coe.types import Pool
-from coe.web.access import AccessPolicy
-from coe.web.access_log import log_line
-from coe.web.request_context import TEST_HEADER, RequestContext, UniqueIds
 
 ANONYMOUS_CLIENT = "cluster"
 """The client that all handle calls count as if the service has no tokens."""

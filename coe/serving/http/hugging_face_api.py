@@ -17,6 +17,7 @@ from fastapi.responses import JSONResponse, Response
 
 import coe
 from coe.errors import InvalidInput
+from coe.io.web.request_context import UniqueIds
 from coe.members.served_labels import scored_labels
 from coe.router.cold_start import ColdStart
 from coe.router.queries import Answers, Overloaded, Unanswered
@@ -28,7 +29,6 @@ from coe.serving.http.protocol import Handler, Service
 from coe.serving.http.request_codecs import JSON, Reply, answer_lines, answered
 from coe.serving.http.truncation import truncated_items
 from coe.types.records import Answer
-from coe.web.request_context import UniqueIds
 
 
 class InputsForm:

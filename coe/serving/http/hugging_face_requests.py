@@ -12,8 +12,8 @@ from typing import Any, Literal
 
 import numpy as np
 
-from coe.data.records import RecordReader
 from coe.errors import InvalidInput
+from coe.io.data.records import RecordReader
 from coe.members.served_labels import scoring_member
 from coe.serving.http import pipeline_parameters, protocol
 from coe.serving.http.image_items import PictureReader

@@ -10,13 +10,13 @@ from typing import Any
 
 import numpy as np
 
-from coe.data.image_formats import FORMATS
-from coe.data.images import BadPicture, as_pixels, as_request_item, is_picture
 from coe.errors import InvalidInput
+from coe.io.data.image_formats import FORMATS
+from coe.io.data.images import BadPicture, as_pixels, as_request_item, is_picture
+from coe.io.web.cross_origin import MULTIPART
 from coe.serving.http import uploads
 from coe.serving.http.protocol import JsonSchema, numbers_schema, refused, shown
 from coe.types import Pool
-from coe.web.cross_origin import MULTIPART
 
 RULE = "must be a JPEG, PNG or WebP file (or AVIF, GIF, BMP, TIFF, PPM or JPEG 2000)"
 BASE64: JsonSchema = {"type": "string", "contentEncoding": "base64", "description": "An image file, such as a JPEG."}

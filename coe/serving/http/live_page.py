@@ -15,15 +15,15 @@ from fastapi import FastAPI, Request
 from fastapi.responses import HTMLResponse, JSONResponse, Response
 
 from coe.errors import InvalidInput
-from coe.report.live.types import LiveView
-from coe.report.types import Report
-from coe.report.views.html import render_html
+from coe.io.web.prometheus import CONTENT_TYPE
+from coe.io.web.static_page import page
+from coe.ledger.report.live.types import LiveView
+from coe.ledger.report.types import Report
+from coe.ledger.report.views.html import render_html
 from coe.serving.http import protocol
 from coe.serving.http.metrics import merged
 from coe.serving.http.protocol import error_body, refused
 from coe.serving.live_totals import LiveTotals
-from coe.web.prometheus import CONTENT_TYPE
-from coe.web.static_page import page
 
 AllMetrics = Callable[[], Awaitable[Iterable[bytes]]]
 FORMATS = ("json", "html")

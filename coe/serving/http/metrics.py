@@ -17,14 +17,14 @@ from typing import get_args
 
 from prometheus_client.core import HistogramMetricFamily, Metric
 
+from coe.io.web.prometheus import Readings, as_text, counter, families, gauge
 from coe.ledger import LedgerState
-from coe.report.live.types import LiveView, ObservedStartup
-from coe.report.sums.running_totals import RunningTotals
+from coe.ledger.report.live.types import LiveView, ObservedStartup
+from coe.ledger.report.sums.running_totals import RunningTotals
 from coe.serving.http.text_counts import LONG_TEXTS, REJECTED_TEXTS, TRUNCATED_TEXTS
 from coe.serving.pending_alerts import OverdueReplicas
 from coe.types.causes import losses
 from coe.types.shift import SignalKind
-from coe.web.prometheus import Readings, as_text, counter, families, gauge
 
 PROC = Path("/proc/self")
 OF_CALLS = ("tier", "member", "node_type")

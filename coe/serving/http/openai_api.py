@@ -12,6 +12,7 @@ from fastapi.responses import JSONResponse, Response
 from pydantic import Field
 
 from coe.errors import InvalidInput
+from coe.io.web.error_responses import openai_error
 from coe.members.scores import has_scores
 from coe.members.served_labels import flagging_labels
 from coe.router.queries import Overloaded
@@ -32,7 +33,6 @@ from coe.serving.http.protocol import (
 from coe.serving.http.truncation import ask_within_limits, truncated_items
 from coe.serving.http.v2 import tensors
 from coe.types.records import Answer
-from coe.web.error_responses import openai_error
 
 
 class OpenAIApi:

@@ -27,8 +27,9 @@ from fastapi import FastAPI, Request
 from fastapi.responses import JSONResponse, Response
 from pydantic import Field
 
-from coe.data.records import RecordReader
 from coe.errors import InvalidInput
+from coe.io.data.records import RecordReader
+from coe.io.web.request_context import UniqueIds
 from coe.members.scores import has_scores
 from coe.router.queries import Overloaded, Unanswered
 from coe.serving.http import number_arrays, protocol
@@ -72,7 +73,6 @@ from coe.types import Pool
 from coe.types.label_sets import set_name
 from coe.types.pool import Column, InputTensor
 from coe.types.records import Answer
-from coe.web.request_context import UniqueIds
 
 BODY = ObjectKeys(required=frozenset({"items"}))
 ITEM = ObjectKeys(required=frozenset({"input"}), optional=frozenset({"id"}))

@@ -26,10 +26,12 @@ from starlette.responses import Response
 from starlette.types import Receive
 
 from coe.cost.window_limits import served_token_limits
-from coe.data.images import MAX_FILE_BYTES
-from coe.data.integers import as_integers, integer_rule
-from coe.data.records import RecordReader
 from coe.errors import InvalidInput, Problem
+from coe.io.data.images import MAX_FILE_BYTES
+from coe.io.data.integers import as_integers, integer_rule
+from coe.io.data.records import RecordReader
+from coe.io.web.request_context import TEST_HEADER, RequestContext
+from coe.io.web.web_server import BODY_IS_WHOLE, BODY_S
 from coe.members.token_limits import LengthGuard
 from coe.router.queries import Answers, LoadTestItems, Overloaded, QueryCost, TooMuchWork, Unanswered
 from coe.serving.http import number_arrays
@@ -42,8 +44,6 @@ from coe.types.clients import ClientSettings
 from coe.types.label_sets import label_sets
 from coe.types.pool import Column
 from coe.types.records import Answer
-from coe.web.request_context import TEST_HEADER, RequestContext
-from coe.web.web_server import BODY_IS_WHOLE, BODY_S
 
 JsonSchema = dict[str, Any]
 

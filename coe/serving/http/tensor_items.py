@@ -7,7 +7,7 @@ from typing import Any
 
 import numpy as np
 
-from coe.data.input_tensors import are_named, describe_tensors, join_tensors, tensor_location
+from coe.io.data.input_tensors import are_named, describe_tensors, join_tensors, tensor_location
 from coe.serving.http.protocol import JsonSchema, check_finite, numbers_schema, refused
 from coe.types.pool import InputTensor
 

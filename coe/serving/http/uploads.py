@@ -6,8 +6,8 @@ import re
 
 from python_multipart.multipart import parse_options_header
 
+from coe.io.web.cross_origin import MULTIPART
 from coe.serving.http.protocol import JsonSchema, check_count, refused
-from coe.web.cross_origin import MULTIPART
 
 SCHEMA: JsonSchema = {
     "type": "object",

@@ -13,6 +13,10 @@ from starlette.exceptions import HTTPException
 from starlette.types import ASGIApp, Receive, Scope, Send
 
 import coe
+from coe.io.web.access import OPEN_PATHS, AccessMiddleware, AccessPolicy
+from coe.io.web.access_log import access_logger
+from coe.io.web.error_responses import error_response
+from coe.io.web.request_context import path_of
 from coe.router.queries import Submit
 from coe.serving.http import hugging_face_api, live_page, openai_api, predict_api
 from coe.serving.http.byte_budget import ByteBudget, Claim
@@ -22,10 +26,6 @@ from coe.serving.http.protocol import CLAIM, FastRoutes, Handler, Service
 from coe.serving.http.request_codecs import FAULT, Form
 from coe.serving.http.v2 import api as v2_api
 from coe.serving.live_totals import LiveTotals
-from coe.web.access import OPEN_PATHS, AccessMiddleware, AccessPolicy
-from coe.web.access_log import access_logger
-from coe.web.error_responses import error_response
-from coe.web.request_context import path_of
 
 
 def application(

@@ -19,7 +19,7 @@ from coe.gateway.routes.proof import CHECKED
 from coe.gateway.routes.report import routes_report, sections
 from coe.gateway.routes.state import RouteState
 from coe.gateway.routes.transitions import Change
-from coe.report.views.text import in_text
+from coe.ledger.report.views.text import in_text
 from coe.types import MISSING_VOTE
 from tests.gateway.routes.route_case import NUMBER, only, route, with_system
 

@@ -7,8 +7,8 @@ import pytest
 from coe.gateway.routes.money import Bill
 from coe.gateway.routes.report import routes_report, sections
 from coe.gateway.routes.state import RouteState
-from coe.report.views.html import page
-from coe.report.views.text import in_text
+from coe.ledger.report.views.html import page
+from coe.ledger.report.views.text import in_text
 from coe.types.records import BatchRun, NodeSpan
 from tests.gateway.routes.route_case import ROUTE, bill
 

@@ -18,7 +18,7 @@ from coe.gateway.routes.forwarded import forwarded
 from coe.gateway.routes.report import routes_report, sections
 from coe.gateway.routes.state import RouteState
 from coe.gateway.routes.transitions import Change
-from coe.report.views.text import in_text
+from coe.ledger.report.views.text import in_text
 from tests.gateway.routes.route_case import MODELS, said
 
 pytestmark = pytest.mark.slow

@@ -12,9 +12,9 @@ import httpx
 import numpy as np
 
 import coe
+from coe.io.storage import files
 from coe.members.runners import deployment_runner
 from coe.members.shorthand import member_from
-from coe.storage import files
 from coe.types import Member, Pool
 from coe.types.pool import Column
 from tests.members.conformance import chat_server
@@ -168,9 +168,9 @@ class Cases:
         import transformers
 
         from coe.members.hub.source import Source
-        from coe.students.pretrained import PretrainedEncoder
-        from coe.students.recipe import TrainingSet
-        from coe.students.sentence_encoder import T5Encoder
+        from coe.members.students.pretrained import PretrainedEncoder
+        from coe.members.students.recipe import TrainingSet
+        from coe.members.students.sentence_encoder import T5Encoder
         from tests.support.tiny_t5 import tiny_t5
 
         (self.folder / "vocab.txt").write_text("\n".join(["[PAD]", "[UNK]", "[CLS]", "[SEP]", "[MASK]", *OWN_ORDER]))

@@ -14,11 +14,11 @@ import yaml
 
 import coe
 from coe.cost.machines import offers
-from coe.data.dataset import DataSet
 from coe.errors import InvalidInput
+from coe.io.data.dataset import DataSet
 from coe.members.base import make_runner
 from coe.members.predict import answered
-from coe.profiling.estimate import gpu_fitness
+from coe.members.profiling.estimate import gpu_fitness
 from coe.types.runner_traits import TRAITS
 from tests.members.conformance.cases import Cases
 from tests.members.conformance.outputs import OWN_ORDER

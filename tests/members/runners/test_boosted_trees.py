@@ -10,8 +10,8 @@ import numpy as np
 import pytest
 
 import coe
-from coe.data.dataset import DataSet
 from coe.errors import InvalidInput
+from coe.io.data.dataset import DataSet
 from tests.members.runners.trees_case import answers, catboost, lightgbm, pandas, saved, xgboost
 
 pytestmark = pytest.mark.slow

@@ -3,12 +3,12 @@
 import numpy as np
 import pytest
 
+from coe.deploy.services.project import ClassifierProject
 from coe.errors import InvalidInput
 from coe.members.base import make_runner
 from coe.members.runners import function_runner
 from coe.members.runners.named_outputs import NamedOutputs
 from coe.members.shorthand import member_from
-from coe.project.classifiers.project import ClassifierProject
 from coe.types import Member, Pool
 from tests.project.test_serve_deployments import LARGE, application, label_of, write_project  # noqa: F401
 
@@ -116,7 +116,7 @@ def test_only_inverted_answers_of_0_9_are_collected_again(tmp_path, application,
 
     with monkeypatch.context() as earlier:
         earlier.setattr(NamedOutputs, "column_of", lambda *_: None)
-        earlier.setattr("coe.project.classifiers.stages.inputs.with_corrected_reading", lambda member, _: member)
+        earlier.setattr("coe.project.stages.inputs.with_corrected_reading", lambda member, _: member)
         assert accuracy() == pytest.approx(1 - was_inverted, abs=0.01)
 
     application.calls.clear()

@@ -12,7 +12,14 @@ from typing import Any
 import numpy as np
 import pytest
 
-from coe.cluster.labels import (
+from coe.errors import InvalidInput
+from coe.io.data.labels import Logits
+from coe.io.storage.files import write_predictions
+from coe.members.base import Checked, Runner, make_runner
+from coe.members.code import fingerprint
+from coe.members.predict import answered
+from coe.members.shorthand import member_from
+from coe.serving.cluster.labels import (
     is_encrypted,
     label_value,
     node_labels,
@@ -20,13 +27,6 @@ from coe.cluster.labels import (
     simulated_device,
     whole_node_options,
 )
-from coe.data.labels import Logits
-from coe.errors import InvalidInput
-from coe.members.base import Checked, Runner, make_runner
-from coe.members.code import fingerprint
-from coe.members.predict import answered
-from coe.members.shorthand import member_from
-from coe.storage.files import write_predictions
 from coe.types import ABSTAINED, Member, Offer, Pool
 from coe.types.tables import PredictionTable
 

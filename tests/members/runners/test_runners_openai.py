@@ -15,8 +15,9 @@ from hypothesis import given
 from hypothesis import strategies as st
 from pydantic import ValidationError
 
-from coe.data.dataset import content_hashes, read_data
 from coe.errors import InvalidInput, Unavailable
+from coe.io.data.dataset import content_hashes, read_data
+from coe.io.storage.files import read_predictions, write_predictions
 from coe.members import base, code
 from coe.members.base import Checked, make_runner
 from coe.members.fees import item_fees_usd
@@ -24,7 +25,6 @@ from coe.members.predict import answered, predict
 from coe.members.runners.openai_runner import OpenAIRunner
 from coe.members.runners.reply_parsing import reader
 from coe.members.shorthand import member_from
-from coe.storage.files import read_predictions, write_predictions
 from coe.types import ABSTAINED, MISSING_VOTE, Member, Pool, TokenPrice
 
 Answering = Callable[[dict[str, Any]], httpx.Response]

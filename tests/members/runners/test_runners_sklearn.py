@@ -10,8 +10,8 @@ from typing import Any
 import numpy as np
 import pytest
 
-from coe.data.dataset import read_data
 from coe.errors import InvalidInput
+from coe.io.data.dataset import read_data
 from coe.members.base import make_runner
 from coe.members.code import fingerprint
 from coe.members.predict import answered, predict

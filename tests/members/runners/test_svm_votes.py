@@ -8,7 +8,7 @@ from sklearn.pipeline import Pipeline, make_pipeline
 from sklearn.preprocessing import StandardScaler
 from sklearn.svm import SVC, NuSVC
 
-from coe.data.labels import softmax
+from coe.io.data.labels import softmax
 from coe.members.runners.sklearn_runner import scores_and_answers
 
 RNG = np.random.default_rng(0)

@@ -7,7 +7,7 @@ from email.utils import formatdate
 
 import pytest
 
-from coe.llm.retry_after import retry_after_s
+from coe.io.llm.retry_after import retry_after_s
 
 
 @pytest.mark.parametrize(

@@ -10,7 +10,7 @@ import numpy as np
 import pytest
 
 import coe
-from coe.data.dataset import DataSet
+from coe.io.data.dataset import DataSet
 from coe.members.base import make_runner
 
 pandas = pytest.importorskip("pandas")

@@ -20,7 +20,7 @@ from sklearn.datasets import load_digits
 from sklearn.discriminant_analysis import LinearDiscriminantAnalysis
 from sklearn.linear_model import LogisticRegression
 
-from coe.report.views.text import render_text
+from coe.ledger.report.views.text import render_text
 
 GUIDE = Path(__file__).parents[3] / "docs" / "serve-deployments.md"
 LOAD_PER_S = 15

@@ -21,10 +21,10 @@ from typing import IO, Any
 import orjson
 
 from coe.cost.sources.spreadsheets import MAX_LINES_ABOVE, SAMPLE_ROWS, decimal_separator, is_total, parse_number, plain
-from coe.data.csv_parser import SEPARATORS
-from coe.data.times import parse_timestamp
 from coe.errors import InvalidInput, Problem, Unavailable
-from coe.storage.compression import file_names, open_decompressed
+from coe.io.data.csv_parser import SEPARATORS
+from coe.io.data.times import parse_timestamp
+from coe.io.storage.compression import file_names, open_decompressed
 
 AS_DELIVERED = "use the file exactly as the cloud provider exported it"
 EARLIEST_S = datetime(2006, 1, 1, tzinfo=UTC).timestamp()

@@ -14,6 +14,7 @@ from pydantic import Field
 
 import coe
 from coe.errors import InvalidInput
+from coe.io.web.request_context import UniqueIds
 from coe.router.queries import Overloaded, Unanswered
 from coe.serving.http import protocol
 from coe.serving.http.protocol import (
@@ -26,7 +27,6 @@ from coe.serving.http.protocol import (
 from coe.serving.http.request_codecs import JSON, Reply, answer_lines, answered, overloaded
 from coe.serving.http.v2 import binary, tensors
 from coe.types.records import Answer
-from coe.web.request_context import UniqueIds
 
 FRAMING = binary.HEADER.lower()
 

@@ -7,7 +7,7 @@ from __future__ import annotations
 
 import numpy as np
 
-from coe.data import tensor_bytes
+from coe.io.data import tensor_bytes
 from coe.serving.http.protocol import refused
 
 HEADER = "Inference-Header-Content-Length"

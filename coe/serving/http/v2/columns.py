@@ -11,9 +11,9 @@ from typing import Any
 
 import numpy as np
 
-from coe.data.records import RecordReader
-from coe.data.tensor_bytes import DTYPES
 from coe.errors import InvalidInput, Problem
+from coe.io.data.records import RecordReader
+from coe.io.data.tensor_bytes import DTYPES
 from coe.members.column_tensors import DATATYPES, ENCODED
 from coe.serving.http.protocol import check_count, parsed_json, record_item, refused, shown
 from coe.serving.http.v2 import binary as v2_binary

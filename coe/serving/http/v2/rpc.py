@@ -14,8 +14,11 @@ import grpc  # type: ignore[import-untyped]
 import numpy as np
 
 import coe
-from coe.data import tensor_bytes
 from coe.errors import InvalidInput
+from coe.io.data import tensor_bytes
+from coe.io.web.access import AccessPolicy
+from coe.io.web.access_log import log_line
+from coe.io.web.request_context import RequestContext, UniqueIds, choose_request_id
 from coe.router.queries import Overloaded, TooMuchWork, Unanswered
 from coe.serving.http.byte_budget import Claim
 from coe.serving.http.protocol import (
@@ -31,9 +34,6 @@ from coe.serving.http.truncation import ask_within_limits, truncated_items
 from coe.serving.http.v2 import binary, tensors
 from coe.serving.http.v2.messages import CLASSES, SERVICE, Message, read
 from coe.types.records import Answer
-from coe.web.access import AccessPolicy
-from coe.web.access_log import log_line
-from coe.web.request_context import RequestContext, UniqueIds, choose_request_id
 
 log = logging.getLogger("coe.router")
 

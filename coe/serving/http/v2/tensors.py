@@ -24,9 +24,9 @@ from typing import Any
 import numpy as np
 import orjson
 
-from coe.data.records import RecordReader
-from coe.data.tensor_bytes import DTYPES, encoded
 from coe.errors import InvalidInput
+from coe.io.data.records import RecordReader
+from coe.io.data.tensor_bytes import DTYPES, encoded
 from coe.members.column_tensors import ENCODED
 from coe.members.scores import has_scores
 from coe.router.queries import Unanswered

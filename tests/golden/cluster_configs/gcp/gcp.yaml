@@ -170,6 +170,6 @@ head_start_ray_commands:
 - ray stop
 - ulimit -n 65536; export RAY_SERVE_THROUGHPUT_OPTIMIZED=1 RAY_SERVE_ENABLE_HA_PROXY=1 RAY_SERVE_REPLICA_GRPC_MAX_MESSAGE_LENGTH=536870912 RAY_SERVE_USE_PACK_SCHEDULING_STRATEGY=1 RAY_SERVE_HAPROXY_RETRY_ON='conn-failure empty-response' RAY_SERVE_HAPROXY_TIMEOUT_CLIENT_S=30 RAY_SERVE_HAPROXY_MAXCONN=6000 PYTHONPATH=/home/ray/deploy; ray start --head --port=6379 --autoscaling-config=~/ray_bootstrap_config.yaml --object-manager-port=8076
 worker_start_ray_commands:
-- PYTHONPATH=/home/ray/deploy nohup setsid --fork python -m coe.cluster.spot_notice gcp http://metadata.google.internal $RAY_HEAD_IP:6379 < /dev/null >> /tmp/coe-spot-notice.log 2>&1
+- PYTHONPATH=/home/ray/deploy nohup setsid --fork python -m coe.serving.cluster.spot_notice gcp http://metadata.google.internal $RAY_HEAD_IP:6379 < /dev/null >> /tmp/coe-spot-notice.log 2>&1
 - ray stop
 - ulimit -n 65536; export RAY_SERVE_THROUGHPUT_OPTIMIZED=1 RAY_SERVE_ENABLE_HA_PROXY=1 RAY_SERVE_REPLICA_GRPC_MAX_MESSAGE_LENGTH=536870912 RAY_SERVE_USE_PACK_SCHEDULING_STRATEGY=1 RAY_SERVE_HAPROXY_RETRY_ON='conn-failure empty-response' RAY_SERVE_HAPROXY_TIMEOUT_CLIENT_S=30 RAY_SERVE_HAPROXY_MAXCONN=6000 RAY_gcs_rpc_server_reconnect_timeout_s=3600 PYTHONPATH=/home/ray/deploy; ray start --address=$RAY_HEAD_IP:6379 --object-manager-port=8076

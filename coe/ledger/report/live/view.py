@@ -1,0 +1,352 @@
+"""The dashboard's figures for the last minute, the last hour and the whole time, served as `/live.json`.
+
+Each window is priced and compared with the baseline as a report is. The view of one router among several has its own
+queries and its part of the rent, so that the metrics of all routers add up.
+"""
+
+from __future__ import annotations
+
+from collections.abc import Iterator, Mapping, Sequence
+from typing import NamedTuple
+
+from coe.cost import formatting
+from coe.cost.applications import baseline_scaling_notes
+from coe.cost.money import SAME
+from coe.cost.savings import saving_breakdown
+from coe.ledger.report.findings.against_plan import rule_in_words
+from coe.ledger.report.findings.headline import below_headline, headline
+from coe.ledger.report.findings.latency import running_latency
+from coe.ledger.report.findings.monitoring import needs_monitoring, not_monitored, shadow_findings, shift_alert
+from coe.ledger.report.findings.notes import hourly_load_notes, startup_notes
+from coe.ledger.report.findings.quality import Quality, claimed
+from coe.ledger.report.findings.replanning import replanning, speed_rows
+from coe.ledger.report.findings.served_summary import served_summary
+from coe.ledger.report.findings.shortfall import describe_missed_slo
+from coe.ledger.report.live.alerts import alerts
+from coe.ledger.report.live.types import LiveCalls, LiveCost, LiveMoment, LiveTier, LiveView, LiveWindow, WindowName
+from coe.ledger.report.pricing.baseline import Comparison, compare
+from coe.ledger.report.pricing.bill import Bill, per_1k, price_usage, rent_usd
+from coe.ledger.report.pricing.measured_baseline import with_measured_baseline
+from coe.ledger.report.pricing.timeline import build_timeline, is_autoscaled
+from coe.ledger.report.reach import measure_reach
+from coe.ledger.report.speeds import Speed, measure_speeds
+from coe.ledger.report.sums.activity import MINUTE_S
+from coe.ledger.report.sums.audits import Audited
+from coe.ledger.report.sums.running_totals import RunningTotals, Sums
+from coe.ledger.report.sums.usage import Usage
+from coe.ledger.report.types import Basis, CallRow, Replanning
+from coe.types import Plan
+from coe.types.base import significant
+from coe.types.sums import HOUR_S
+
+PERIODS: dict[WindowName, str] = {"minute": "in the last minute", "hour": "in the last hour", "all": "since startup"}
+MIN_MOMENT_S = 15.0
+"""The shortest part of a minute that is plotted."""
+
+SIMULATED_ROUTER = "simulated"
+"""The router's name in `coe simulate --page`, which runs no audits even if the project has them."""
+
+
+def live_view(
+    running: RunningTotals,
+    now_s: float,
+    *,
+    router: str = "",
+    waiting: Sequence[int] = (),
+    audits: Audited | None = None,
+    certificate: str = "",
+    raised: Mapping[str, str] | None = None,
+    samples_inputs: bool = False,
+    pending: Mapping[str, int] | None = None,
+) -> LiveView:
+    """Return the dashboard's figures.
+
+    Args:
+        running: The sums of one router, or of all.
+        now_s: The end of the windows.
+        router: The name of the router that serves the view.
+        waiting: The queries in each tier's queue.
+        audits: The audits to show in place of those in `running`.
+        certificate: The certificate's claim, in words.
+        raised: The last exception of each model.
+        samples_inputs: Whether the service keeps a sample of its inputs.
+        pending: The replicas that wait for a node, by deployment.
+    """
+    plan = running.plan
+    total = running.total()
+    is_simulated = router == SIMULATED_ROUTER
+    facts = running.facts
+    speeds = [] if is_simulated else measure_speeds(plan, total.calls, facts.simulated, full_batches=facts.full_batches)
+    advice = None if is_simulated else _replanning(running, speeds, now_s)
+    audits = audits or audits_so_far(running)
+
+    findings = _Findings(speeds, advice, audits, is_simulated)
+    windows = tuple(_window(running, name, now_s, findings) for name in PERIODS)
+
+    in_time = total.answers_within()[plan.workload.latency_s]
+
+    is_unmonitored = audits is None and needs_monitoring(plan) and not is_simulated
+    monitoring = not_monitored(plan) if is_unmonitored else ""
+
+    breakdown = saving_breakdown(plan, is_repriced=with_measured_baseline(plan, speeds, 0.0).is_repriced)
+    view = LiveView(
+        plan=plan.name,
+        plan_fingerprint=plan.fingerprint(),
+        router=router,
+        routers=running.routers,
+        baseline=None if plan.baseline is None else f"{plan.baseline.member} on {plan.baseline.node_type}",
+        now_s=now_s,
+        started_s=running.started_s,
+        promised_s=plan.workload.latency_s,
+        quantile=plan.workload.latency_quantile,
+        in_time=in_time / total.requests if total.requests else None,
+        planned_rate_per_s=plan.workload.rate_per_s / running.routers,
+        windows=windows,
+        waiting=tuple(waiting) or (0,) * len(plan.cascade.tiers),
+        audits=audits,
+        certificate=certificate,
+        accuracy=". ".join(filter(None, [_accuracy_in_words(plan), monitoring])),
+        monitoring=monitoring,
+        measure=plan.workload.measure,
+        is_certified=plan.cascade.certificate is not None,
+        tried=plan.tried,
+        saving_breakdown=breakdown,
+        saving_waterfall=() if breakdown is None else breakdown.waterfall(),
+        least_accuracy=_least_accuracy(plan),
+        timeline=build_timeline(plan, running.activity, is_live=True) if running.routers == 1 else None,
+        course=_course(running, now_s),
+        speeds=speed_rows(speeds),
+        replanning=advice,
+        shift=running.facts.shift,
+        shift_alert=shift_alert(plan, running.facts.shift, has_audits=audits is not None),
+    )
+    return view.with_alerts(alerts(running, view, raised or {}, pending or {}, samples_inputs=samples_inputs))
+
+
+def audits_so_far(running: RunningTotals) -> Audited | None:
+    """Return the figures of the audits since the start; None if none are made."""
+    if running.audits.settings is None:
+        return None
+
+    bill = price_usage(running.plan, running.usage(running.end_s))
+    return running.audits.figures(bill.audits_usd, running.routers)
+
+
+def _replanning(running: RunningTotals, speeds: Sequence[Speed], now_s: float) -> Replanning | None:
+    """Return the advice to plan again, from the speeds since the start and the queries of the last hour."""
+    plan = running.plan
+    _, hour = running.window(HOUR_S, now_s)
+    misses_slo = hour.answers_within()[plan.workload.latency_s] < plan.workload.latency_quantile * hour.requests
+    return replanning(plan, speeds, measure_reach(plan, hour), misses_slo=misses_slo)
+
+
+# --- One window ---
+
+
+class _Findings(NamedTuple):
+    """The speeds, advice and audits since the start, which all windows share."""
+
+    speeds: Sequence[Speed]
+    advice: Replanning | None
+    audits: Audited | None
+    is_simulated: bool
+
+
+def _window(running: RunningTotals, name: WindowName, now_s: float, findings: _Findings) -> LiveWindow:
+    plan = running.plan
+    speeds, advice, audits, is_simulated = findings
+    if name == "all":
+        sums = running.total()
+        usage = running.usage(now_s)
+        own_rent_usd = running.own_rent_usd(rent_usd(plan, usage))
+    else:
+        since_s, sums = running.window(MINUTE_S if name == "minute" else HOUR_S, now_s)
+        usage = running.recent_usage(since_s, now_s, sums)
+        own_rent_usd = rent_usd(plan, usage) / usage.routers
+
+    bill = price_usage(plan, usage)
+    own_usd = own_rent_usd + sums.fee_usd
+    comparison = compare(plan, usage, usage.routers * own_usd, speeds)
+    verdict = headline(comparison.plan, comparison.month, comparison.load_per_s, has_failures=sums.failed > 0)
+
+    seconds = usage.window.seconds
+    latencies = sums.response_times()
+    return LiveWindow(
+        name=name,
+        since_s=usage.window.start_s,
+        seconds=seconds,
+        startup_s=seconds - usage.served_s,
+        requests=sums.requests,
+        answers=sums.answers,
+        failed=sums.failed,
+        rate_per_s=usage.rate_per_s / usage.routers,
+        p50_s=latencies.quantile(0.5, sums.requests),
+        p99_s=latencies.quantile(0.99, sums.requests),
+        latency_s=latencies.quantile(plan.workload.latency_quantile, sums.requests),
+        tiers=tuple(_tiers(plan, sums, seconds)),
+        calls=tuple(_calls(plan, usage, bill)),
+        costs=_costs(comparison, usage, bill.usage_usd, own_usd),
+        month=comparison.month,
+        baseline=comparison.baseline,
+        summary=served_summary(
+            plan, usage, bill, comparison, speeds, Quality(audits=audits), is_simulated=is_simulated
+        ),
+        is_saving=sums.answers > 0 and _is_saving(comparison),
+        saving=verdict.sentence,
+        headline=verdict,
+        shortfall=describe_missed_slo(running_latency(plan, sums), sums.answers, sums.requests),
+        notes=(
+            *_shadow_notes(running, now_s),
+            *_notes(comparison, usage, name),
+            *filter(None, [advice and advice.text]),
+        ),
+    )
+
+
+def _is_saving(comparison: Comparison) -> bool:
+    baseline = comparison.baseline
+    if baseline is None or baseline.usd is None or baseline.saved_usd is None:
+        return False
+    return baseline.saved_usd > SAME * baseline.usd
+
+
+def _shadow_notes(running: RunningTotals, now_s: float) -> Iterator[str]:
+    """Yield the results of shadow mode since startup, whatever the window."""
+    if running.plan.cascade.shadow_of is not None:
+        yield from shadow_findings(running.plan, running.usage(now_s), audits_so_far(running))
+
+
+def _notes(comparison: Comparison, usage: Usage, name: WindowName) -> Iterator[str]:
+    plan = comparison.plan
+    seconds = usage.served_s
+    load_per_s = usage.routers * usage.totals.requests / seconds if seconds else 0.0
+
+    label = "planned for" if plan.month is None else "planned peak:"
+    planned = significant(plan.workload.rate_per_s, 4)
+    yield f"Mean load {PERIODS[name]}: {significant(load_per_s)} queries/s ({label} {planned})."
+
+    # Failed queries count here, so that an overloaded service is not advised to shrink.
+    yield from below_headline(plan, comparison.month, load_per_s)
+    yield from baseline_scaling_notes(plan)
+    yield from hourly_load_notes(plan, usage)
+    yield from startup_notes(usage)
+
+
+def _costs(comparison: Comparison, usage: Usage, usage_usd: float, allocation_usd: float) -> tuple[LiveCost, LiveCost]:
+    """Return this router's dollars on both bases, beside its part of the plan's and the baseline's."""
+    plan = comparison.plan
+    hours = usage.window.hours
+    answers = usage.answers
+
+    single_usd: dict[Basis, float] = {}
+    if plan.baseline is not None and comparison.single_usd_per_hour is not None:
+        single_usd["usage"] = plan.baseline.cost.usd_per_1k_usage * answers / 1000
+        single_usd["allocation"] = comparison.single_usd_per_hour * hours / usage.routers
+
+    def cost(basis: Basis, usd: float, planned_per_hour: float, planned_per_1k: float) -> LiveCost:
+        baseline_usd = single_usd.get(basis)
+        return LiveCost(
+            basis=basis,
+            usd=usd,
+            usd_per_hour=usd / hours if hours else 0.0,
+            usd_per_hour_planned=planned_per_hour / usage.routers,
+            usd_per_1k=per_1k(usd, answers),
+            usd_per_1k_planned=planned_per_1k,
+            baseline_usd_per_1k=per_1k(baseline_usd, answers),
+            saved=1 - usd / baseline_usd if baseline_usd and answers else None,
+            saved_usd=None if baseline_usd is None else baseline_usd - usd,
+        )
+
+    return (
+        cost("usage", usage_usd, plan.cost.usd_per_hour_usage, plan.cost.usd_per_1k_usage),
+        cost("allocation", allocation_usd, plan.cost.usd_per_hour_allocation, plan.cost.usd_per_1k_allocation),
+    )
+
+
+def _tiers(plan: Plan, sums: Sums, seconds: float) -> Iterator[LiveTier]:
+    for number, tier in enumerate(plan.cascade.tiers):
+        arrivals = sums.arrived(number)
+        answers = sums.answered[number]
+        reach = plan.stats.reach[number]
+
+        yield LiveTier(
+            tier=number,
+            members=tier.members,
+            rule=rule_in_words(tier),
+            arrivals=arrivals,
+            arrivals_per_s=arrivals / seconds if seconds else 0.0,
+            answers=answers,
+            escalations=arrivals - answers,
+            agreement=answers / arrivals if arrivals else None,
+            agreement_planned=min(1.0, plan.stats.accepted[number] / reach) if reach else None,
+            degraded=sums.degraded_by_tier[number],
+            fallback=sums.fallback[number],
+            p50_s=sums.latency[number].quantile(0.5),
+            p99_s=sums.latency[number].quantile(0.99),
+        )
+
+
+def _calls(plan: Plan, usage: Usage, bill: Bill) -> Iterator[LiveCalls]:
+    """Yield the bill's rows for the models that were called."""
+    for row in bill.calls:
+        totals = usage.totals.calls.get((row.tier, row.member, row.node_type))
+        if totals is None:
+            continue
+
+        figures = row.model_dump(include=LiveCalls.model_fields.keys() - {"usd"})
+        yield LiveCalls(**figures, usd=row.usd + row.usd_fees, ok_items=totals.ok_items, busy=_busy(plan, usage, row))
+
+
+def _busy(plan: Plan, usage: Usage, row: CallRow) -> float | None:
+    """Return the utilization of a model's replicas; None if it is hosted, or their number varies."""
+    placements = [
+        p for p in plan.placements if row.member in p.cost_shares() and p.node_type == row.node_type and not p.api
+    ]
+    replica_s = usage.window.seconds * sum(placement.replicas for placement in placements)
+    if is_autoscaled(plan) or not replica_s:
+        return None
+    return usage.routers * row.busy_s / replica_s
+
+
+# --- Plots and labels ---
+
+
+def _course(running: RunningTotals, now_s: float) -> tuple[LiveMoment, ...]:
+    """Return the minutes of the last hour, earliest first."""
+    moments = []
+    end_s = now_s
+    for start_s, sums in running.minutes():
+        usage = running.recent_usage(start_s, end_s, sums)
+        end_s = start_s
+        if usage.window.seconds < MIN_MOMENT_S:
+            continue
+
+        own_usd = rent_usd(running.plan, usage) / usage.routers + sums.fee_usd
+        moment = LiveMoment(
+            at_s=start_s,
+            rate_per_s=usage.rate_per_s,
+            p99_s=sums.response_times().quantile(0.99, sums.requests),
+            usd_per_1k=per_1k(own_usd, sums.answers),
+            early=1 - sums.answered[-1] / sums.answers if sums.answers else None,
+        )
+        moments.append(moment)
+    return tuple(reversed(moments))
+
+
+def _least_accuracy(plan: Plan) -> float | None:
+    if not plan.workload.limits_loss:
+        return None if plan.cascade.certificate is None else plan.cascade.certificate.min_accuracy
+
+    reference = next((tried for tried in plan.tried if tried.name == plan.workload.reference), None)
+    return None if reference is None else reference.accuracy - plan.workload.max_accuracy_loss
+
+
+def _accuracy_in_words(plan: Plan) -> str:
+    certificate = plan.cascade.certificate
+    measured = f"{formatting.percent(plan.stats.accuracy)} accuracy on labeled rows"
+    if certificate is None:
+        return f"{measured}; not certified"
+
+    if plan.workload.is_label_free:
+        measured = f"{certificate.losses:,} of {certificate.items:,} held-out answers differed"
+    return f"{measured}; {claimed(certificate)}, with {1 - certificate.delta:.0%} confidence"

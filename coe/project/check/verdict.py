@@ -1,0 +1,242 @@
+"""The result of `coe check` for classifiers, assembled from the stages: the plan, its alternatives, and warnings.
+
+`result.py` turns that result into text.
+"""
+
+from __future__ import annotations
+
+from collections.abc import Iterator
+from dataclasses import replace
+
+from coe.cascade.certify import CERTIFICATION_SPLIT
+from coe.cascade.counts import reference_answers
+from coe.cascade.evaluate import recall_by_class, route
+from coe.cascade.search import SPLIT as SEARCHED
+from coe.cost.money import against_cheapest_single, against_single, dollars, monthly
+from coe.errors import Infeasible
+from coe.placement.request import PlanRequest
+from coe.placement.schedule import schedule
+from coe.placement.solver.cpu_time import planned_cpu_time
+from coe.project.check.bottlenecks import bottleneck_notes, zone_warnings
+from coe.project.check.cheaper_model import CheaperModel
+from coe.project.check.daily_peak import daily_peak_notes
+from coe.project.check.fleet_notes import fleet_notes, late_replica_notes, solver_notes, standby_notes
+from coe.project.check.gain_notes import gain_notes
+from coe.project.check.http_path_notes import http_path_notes
+from coe.project.check.image_notes import image_notes
+from coe.project.check.instance_notes import find_cheaper_types, int8_notes
+from coe.project.check.loading_memory import loading_notes
+from coe.project.check.more_rows import more_rows_note
+from coe.project.check.owned_gpus import find_owned_fleet
+from coe.project.check.paid_notes import paid_key_notes
+from coe.project.check.recall_text import plan_recall_losses
+from coe.project.check.replanning import replanning_notes
+from coe.project.check.result import Check, LabeledAccuracy
+from coe.project.check.scaling_notes import ceiling_line, ceiling_notes, cold_start_notes
+from coe.project.check.simpler_option import find_simpler_option
+from coe.project.check.size_notes import size_notes
+from coe.project.check.timing_notes import timing_notes
+from coe.project.folder import ProjectFolder
+from coe.project.keys.clients import check_moderation, client_notes
+from coe.project.keys.monitoring import audit_forecast, audits_of, monitoring_line
+from coe.project.keys.unused_keys import unused_key_notes
+from coe.project.kind import Load, WhatIf
+from coe.project.offers import offer_warnings
+from coe.project.refutation import live_evidence
+from coe.project.stages import hub_models
+from coe.project.stages.long_texts import certified_length_notes, window_limit_notes
+from coe.project.stages.not_certified import NotCertified
+from coe.project.stages.pipeline import Stages
+from coe.project.stages.stored_results import stored_advice, stored_notes
+from coe.types import Plan
+from coe.types.notes import Note, with_code
+
+
+def check_project(
+    project: ProjectFolder, stages: Stages, load: Load, what_if: WhatIf, *, is_brief: bool = False
+) -> Check:
+    """Plan a project and return the verdict. An explicit cascade that fails certification is still priced.
+
+    With `is_brief`, the verdict is only for `str()`, and lacks the advice that `details` and `as_dict` add.
+
+    Raises:
+        Infeasible: No plan meets all requirements.
+    """
+    file = project.file
+    if file.moderation:
+        check_moderation(project, stages.inputs.pool)
+
+    refusal = ""
+    try:
+        cascades = stages.cascades.certified()
+    except NotCertified as error:
+        cascades = (error.cascade,)
+        refusal = str(error)
+
+    request = stages.plans.request(cascades, load, what_if)
+    plan = stages.plans.plan_for(request, is_brief=is_brief)
+    cheapest = stages.plans.unpinned_plan(replace(request, has_reasons=not is_brief))
+    if request.budget is not None:  # from here on, "cheaper" means the same cascade for less
+        request = request.for_cascades(plan.cascade.unmonitored)
+    has_simpler_options = not (is_brief or file.cascade or file.placement or plan.workload.seeks_accuracy)
+
+    pool = stages.students.pool
+    table = stages.predictions.table()
+    sample = table.split(CERTIFICATION_SPLIT)
+    recalls = recall_by_class(route(plan.cascade.unmonitored, sample).answer, sample, plan.workload.reference)
+
+    audits = audits_of(file, plan, table)
+    forecast = audit_forecast(plan, audits, table)
+    live = live_evidence(project, plan)
+
+    may_be_peak = not refusal and not plan.after_shadow and plan.month is None
+
+    return Check(
+        project.name,
+        plan,
+        stages.students.data.found,
+        has_cascade=len(cascades) > 1,
+        classes=recalls,
+        recall_losses=plan_recall_losses(file, stages, plan),
+        cheaper_types=None if refusal or is_brief else find_cheaper_types(stages.plans, plan, request),
+        is_rebalanced=stages.requirements.may_be_rebalanced(),
+        log_status="" if stages.students.log is None else stages.students.log.describe(),
+        comparisons=hub_models.pipeline_comparisons(project, pool),
+        notes=(
+            *([] if live.warning is None else [live.warning]),
+            *_notes(project, stages, plan, request, has_audits=forecast is not None),
+            *replanning_notes(project, stages, plan, request),
+            *_bottleneck_notes(project, plan, request),
+            *loading_notes(plan, stages.timings.profiles()),
+            *image_notes(stages.plans, plan),
+            *client_notes(file, plan),
+            *(daily_peak_notes(project, plan, request) if may_be_peak and is_brief else ()),
+        ),
+        is_written=bool(file.cascade),
+        refusal=refusal,
+        cheapest=cheapest,
+        cheaper_model=None if plan.workload.seeks_accuracy else _cheaper_model(stages, plan, request),
+        on_labels=_true_accuracy(stages, plan) if file.is_label_free else None,
+        simpler_option=find_simpler_option(stages, plan, request) if has_simpler_options else None,
+        cpu_time=planned_cpu_time(plan, stages.timings.profiles(), audits),
+        audits=forecast,
+        monitoring=monitoring_line(file, plan, forecast),
+        refutation=live.refutation,
+        owned_fleet=None if refusal else find_owned_fleet(project, plan, request),
+        daily_cycle=stages.plans.daily_cycle_plan(plan, request) if may_be_peak and not is_brief else None,
+    )
+
+
+def _bottleneck_notes(project: ProjectFolder, plan: Plan, request: PlanRequest) -> list[Note]:
+    if plan.workload.payload is None:
+        return []
+    return stored_notes(project, "bottlenecks", request, lambda: bottleneck_notes(plan, request), plan)
+
+
+def _notes(
+    project: ProjectFolder, stages: Stages, plan: Plan, request: PlanRequest, *, has_audits: bool
+) -> Iterator[Note]:
+    """Yield the notes on what the plan rests on, in the order of the stages."""
+    file = project.file
+    yield from unused_key_notes(file, plan)
+    yield from with_code("doubtful_load_trace", stages.requirements.load.warnings)
+    yield from stages.inputs.notes()
+    yield from stages.students.notes()
+    if file.escalate_on == "disagreement" and file.trains_students and len(stages.students.pool.members) < 3:
+        yield Note(
+            "too_few_voters",
+            "`escalate_on: disagreement` needs two cheap models. Add one, or remove the key to use confidence.",
+        )
+
+    encoders = [
+        model for model in plan.pool.members if model.traits.loads_student_encoder or "student_head" in model.options
+    ]
+    yield from stages.inputs.long_row_notes(encoders)
+    yield from window_limit_notes(plan)
+    yield from certified_length_notes(plan, stages.inputs.rows.x)
+    yield from stages.predictions.notes()
+    yield from timing_notes(project, stages, plan, request)
+    yield from size_notes(plan)
+    yield from late_replica_notes(plan, request)
+    yield from solver_notes(plan)
+    yield from http_path_notes(project, plan, request)
+    yield from gain_notes(stages, plan, request)
+    yield from int8_notes(stages.plans, plan)
+
+    planned_offers = [plan.offer(node.node_type) for node in plan.nodes]
+    yield from offer_warnings(file, stages.plans.prices.offers, planned_offers)
+    yield from paid_key_notes(plan, request.prices.offers)
+    if not file.service.kubernetes.prefer_one_zone:
+        yield from zone_warnings(plan)
+
+    if file.is_label_free and file.trains_students and not file.cascade:
+        yield from more_rows_note(project, stages, plan, request)
+
+    if (scaling := file.service.scaling) is not None:
+        yield from fleet_notes(plan, scaling)
+        yield from standby_notes(plan, scaling, pinned=file.placement)
+        yield Note("replica_ceiling", ceiling_line(plan, scaling))
+        yield from ceiling_notes(plan, scaling)
+        yield from cold_start_notes(plan, scaling, stages.timings.profiles(), has_audits=has_audits)
+
+
+def _true_accuracy(stages: Stages, plan: Plan) -> LabeledAccuracy | None:
+    """Return a label-free plan's accuracy on the held-out rows that do have labels, or None if there are none."""
+    table = stages.predictions.table()
+    labels = stages.students.true_labels()
+    is_scored = (labels >= 0) & (table.splits != SEARCHED)
+    if not is_scored.any():
+        return None
+
+    cascade_is_right = route(plan.cascade.unmonitored, table).answer == labels
+    reference_is_right = reference_answers(table, plan.workload.reference) == labels
+    return LabeledAccuracy(
+        rows=int(is_scored.sum()),
+        accuracy=float(cascade_is_right[is_scored].mean()),
+        reference_accuracy=float(reference_is_right[is_scored].mean()),
+    )
+
+
+def _cheaper_model(stages: Stages, plan: Plan, request: PlanRequest) -> CheaperModel | None:
+    """Return another single model that costs no more than the plan, or None if there is none."""
+    compared = against_cheapest_single(plan)
+    month = monthly(compared)
+    saves_nothing = month.saved is not None and not month.is_single and (month.saved < 0 or month.is_same)
+    single = plan.unproven or (compared.baseline if saves_nothing else None)
+    if single is None or month.is_shadow or (single.member,) == plan.cascade.unmonitored.members:
+        return None
+
+    # A model that is cheaper at the peak need not be so over the month.
+    with_single = monthly(against_single(plan, single))
+    if plan.month is not None and (with_single.saved or 0.0) > 0 and not with_single.is_same:
+        return None
+
+    reference = request.workload.reference
+    reference_price = ""
+    if plan.baseline is not None and plan.baseline.member != reference:
+        alone = request.for_single_models(reference)
+        reference_price = stored_advice(stages.plans.project, "reference", str, alone, lambda: _reference_price(alone))
+
+    sample = stages.predictions.table().split(CERTIFICATION_SPLIT)
+    single_answers = sample.answers[:, sample.members.index(single.member)]
+    reference_is_right = sample.answers[:, sample.members.index(reference)] == sample.labels
+    recalls = recall_by_class(single_answers, sample, reference)
+    weakest = min(recalls, key=lambda recall: (recall.found - recall.by_reference) / recall.rows)
+    return CheaperModel(
+        single,
+        sample.mean(reference_is_right),
+        weakest,
+        reference_price,
+        None if plan.month is None else with_single.single_usd,
+    )
+
+
+def _reference_price(request: PlanRequest) -> str:
+    """Return a sentence on the cost of a request for the reference model alone, or on why it has no plan."""
+    reference = request.workload.reference
+    try:
+        usd = monthly(schedule(request.for_price_only())).usd
+    except Infeasible as error:
+        conflict = "; ".join(error.conflict)
+        return f"The reference, {reference}, has no price, because no plan for it satisfies {conflict}."
+    return f"The reference, {reference}, would cost {dollars(usd)} a month alone."

@@ -1,1 +1,0 @@
-"""A project of classifiers: from models and data to a served cascade."""

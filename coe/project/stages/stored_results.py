@@ -1,0 +1,109 @@
+"""Small results in `.coe` that only save time, so that an unchanged project needs no solver and no second test.
+
+A result is stored under the fingerprint of the complete values that it was computed from. A field that is added to one
+of them therefore counts without further code. Results that depend on the user's own code are never stored.
+
+The printed text is not stored, since it also depends on the ledger, the date and the machine.
+"""
+
+from __future__ import annotations
+
+import dataclasses
+from collections.abc import Callable, Iterable
+from typing import Any, TypeVar
+
+from pydantic import TypeAdapter
+
+from coe.cascade.rules import is_built_in
+from coe.errors import Infeasible
+from coe.io.storage import files
+from coe.placement.request import PlanRequest
+from coe.project.cache import ProjectCache
+from coe.project.folder import ProjectFolder, showing
+from coe.types import Cascade
+from coe.types.fingerprints import fingerprint_of
+from coe.types.notes import Note, dump_notes, load_notes
+
+RESULTS = "results"
+
+T = TypeVar("T")
+
+
+def stored_result(cache: ProjectCache, name: str, kind: Any, inputs: object, compute: Callable[[], T]) -> T:
+    """Return a stored result, or compute it and try to store it.
+
+    Args:
+        cache: The project's `.coe` folder.
+        name: The result's name. Only its latest value is kept.
+        kind: Its type, which pydantic converts from and to JSON.
+        inputs: Everything that `compute` reads.
+        compute: A pure function that computes it.
+    """
+    file_name = f"{RESULTS}/{name}.json"
+    key = {"values": fingerprint_of(inputs)}
+    adapter: TypeAdapter[T] = TypeAdapter(kind)
+
+    return cache.read_or_compute(
+        file_name,
+        key,
+        compute=compute,
+        read=lambda path: adapter.validate_json(files.read_text(path)),
+        write=lambda path, result: files.write_text(path, adapter.dump_json(result, by_alias=True).decode()),
+    )
+
+
+def stored_advice(
+    project: ProjectFolder, name: str, kind: Any, request: PlanRequest, compute: Callable[[], T], *inputs: object
+) -> T:
+    """Return `stored_result` for a function of a request and of other inputs."""
+
+    def shown() -> T:
+        with showing(project, "pricing alternatives"):
+            return compute()
+
+    if not _can_store(request):
+        return shown()
+    return stored_result(project.cache, name, kind, (_values_of(request), inputs), shown)
+
+
+def stored_notes(
+    project: ProjectFolder, name: str, request: PlanRequest, compute: Callable[[], Iterable[Note]], *inputs: object
+) -> list[Note]:
+    """Return `stored_advice` for a function that finds notes."""
+    stored = stored_advice(project, name, list[dict[str, Any]], request, lambda: dump_notes(compute()), *inputs)
+    return load_notes(stored)
+
+
+def unless_known_infeasible(cache: ProjectCache, name: str, request: PlanRequest, compute: Callable[[], T]) -> T:
+    """Return the result of a search for a request. If it is infeasible, store the reason for the next attempt.
+
+    Raises:
+        Infeasible: The search finds no plan, or has found none before.
+    """
+    if not _can_store(request):
+        return compute()
+
+    file_name = f"{RESULTS}/{name}.json"
+    key = {"values": fingerprint_of(_values_of(request))}
+    adapter = TypeAdapter(tuple[tuple[str, ...], tuple[str, ...]])
+    if cache.is_fresh(file_name, key):
+        raise Infeasible(*adapter.validate_json(files.read_text(cache.path(file_name))))
+
+    try:
+        return compute()
+    except Infeasible as error:
+        cache.store_text(file_name, key, adapter.dump_json((error.conflict, error.nearest)).decode())
+        raise
+
+
+def have_built_in_rules(cascades: Iterable[Cascade]) -> bool:
+    """Return whether cascades use only the rules of `coe`. The code and the files of others have no fingerprint."""
+    return all(is_built_in(tier.rule) for cascade in cascades for tier in cascade.tiers)
+
+
+def _can_store(request: PlanRequest) -> bool:
+    return not request.is_hypothetical and request.remaining is None and have_built_in_rules(request.cascades)
+
+
+def _values_of(request: PlanRequest) -> PlanRequest:
+    return dataclasses.replace(request, progress=None, has_details=True)

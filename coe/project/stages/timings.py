@@ -1,0 +1,594 @@
+"""The stage that times a project's models. Its results are cached in `.coe/timings/` and `.coe/profiles.yaml`.
+
+A model is timed again on this machine if it, its library or the sampled rows change. Measurements on a cluster and of
+hosted models cost money, so they stay valid for other rows of about the same cost.
+"""
+
+from __future__ import annotations
+
+from collections.abc import Mapping, Sequence
+from contextlib import nullcontext, suppress
+from dataclasses import dataclass, replace
+from datetime import date
+from functools import cached_property
+from typing import Any
+
+from numpy.typing import NDArray
+
+from coe.cascade.certify import CERTIFICATION_SPLIT
+from coe.cost import accelerators
+from coe.cost.estimate import GIVEN_MACHINE, CoreTimes
+from coe.cost.fees import HOSTED, hosted_model
+from coe.cost.machines import HERE, is_here
+from coe.errors import CoeError, InvalidInput, Problem
+from coe.io.data.lengths import item_lengths
+from coe.io.storage import files
+from coe.io.storage.migrations.core_times import RECOUNT_INPUTS, has_outdated_counts, lacks_step_shares
+from coe.members.code import fingerprint
+from coe.members.devices import local_hardware
+from coe.members.devices.fitness import GpuFitness
+from coe.members.profiling.estimate import core_times, gpu_fitness, library_versions, with_fitness, with_size_curves
+from coe.members.profiling.hosted import BATCH_SIZES, profile_hosted
+from coe.members.profiling.int8 import uses_vnni
+from coe.members.profiling.quote import MIN_RUNS, WARM_UP_RUNS
+from coe.members.profiling.size_curves import has_mixed_sizes
+from coe.members.profiling.steps import with_common_step_times
+from coe.members.profiling.threads import ThreadSpeedups, may_gain_from_threads, measure_thread_speedups, thread_counts
+from coe.members.profiling.timing_sample import SAMPLE_ROWS, lengths, sample_fingerprint, timing_sample
+from coe.members.students.training import text_encoder_recipe
+from coe.placement.corrections import corrected_profiles, is_written
+from coe.placement.evidence import model_version
+from coe.placement.stored_timings import Estimates, current_timings
+from coe.project.cache import digest
+from coe.project.entries import Place
+from coe.project.file import CORE
+from coe.project.folder import ProjectFolder, announce, location
+from coe.project.keys.sharing_key import apply_sharing_key
+from coe.project.keys.timings_key import imported_profiles, stated_timings
+from coe.project.progress import UnevenStep
+from coe.project.stages.baseline_engine import in_torch, is_accelerated, profile_in_torch
+from coe.project.stages.distillation import Distillation
+from coe.project.stages.gpu_reruns import GpuReruns
+from coe.project.stages.node_profiles import NodeProfiles
+from coe.project.stages.observations import stored_observations
+from coe.project.stages.predictions import Predictions
+from coe.project.stages.pricing import PROFILES_FILE, Hardware, Pricing
+from coe.project.stages.prompted_models import SCORING_VERSION
+from coe.project.stages.server_profiles import ServerProfiles
+from coe.project.stages.unused_gpus import how_to_time
+from coe.types import Member, Offer, Pool, Profile, Profiles
+from coe.types.observations import ObservedTiming
+
+TIMED_REQUESTS = (MIN_RUNS + WARM_UP_RUNS) * sum(BATCH_SIZES)
+"""The number of requests that timing a hosted model takes."""
+TIMING_S = 8.0
+"""The budget of CPU time and waiting for timing one model."""
+ENCODER_TIMING_SHARE = 0.25
+"""The part of it for a student with a pretrained text encoder. Its time follows from its tokens, so few runs do."""
+NOISE_FACTOR = 1.25
+"""A new timing within this factor of the stored one confirms it."""
+SIMILAR_ROWS_FACTOR = 1.5
+"""A paid measurement stays valid for other rows whose length and CPU time are within this factor."""
+
+_PROFILING = UnevenStep("profiling the models")
+_BRIEF_S = 0.1
+
+
+@dataclass(frozen=True)
+class CpuTimer:
+    """Times models on one core of this machine, and caches the results."""
+
+    project: ProjectFolder
+    pool: Pool
+    rows: NDArray[Any]
+    """The rows that the models are timed on."""
+
+    def time_models(self, versions: Mapping[str, str], hardware: Hardware) -> dict[str, CoreTimes]:
+        """Return the times of each model that is neither hosted nor a server.
+
+        Args:
+            versions: The fingerprint of each model.
+            hardware: The instance types for which profiles will be estimated from these times.
+        """
+        has_gpus = bool(hardware.real_gpus)
+        times = {
+            member.name: self.time_model(member, versions[member.name], for_gpus=has_gpus and member.traits.uses_gpu)
+            for member in self.pool.members
+            if hosted_model(member, hardware.prices) is None and not member.traits.is_server
+        }
+
+        for name in [name for name in times if has_gpus and times[name].uses_gpu]:
+            if all(_is_on_cpus(place, hardware) for place in self.project.file.placement.get(name, ())):
+                times[name] = with_fitness(times[name], self.fitness(self.pool.member(name), versions[name]))
+
+        return {model_times.member: model_times for model_times in with_common_step_times(list(times.values()))}
+
+    def fitness(self, member: Member, version: str) -> GpuFitness:
+        """Return whether a model would run on a GPU."""
+        return self.project.cache.get(
+            f"fitness/{digest(member.name)[:16]}.yaml",
+            {"model": version, "libraries": library_versions(member)},
+            compute=lambda: gpu_fitness(member, self.pool, self.project.folder, self.rows),
+            read=lambda path: files.read(path, GpuFitness),
+            write=files.write,
+        )
+
+    @cached_property
+    def rows_fingerprint(self) -> str:
+        """The fingerprint of `rows`."""
+        return sample_fingerprint(self.rows)
+
+    def time_model(self, member: Member, version: str, *, for_gpus: bool) -> CoreTimes:
+        """Return a model's times as stated in `coe.yaml`, or else as measured. Its memory is always measured."""
+        file = self.project.file
+        stated_s = stated_timings(file).get((member.name, CORE))
+        name = f"timings/{digest(member.name)[:16]}.yaml"
+
+        # The cache key: the model is run again if any of these values changes.
+        inputs = {"model": version, "timed": str(stated_s is None)}
+        if for_gpus:
+            inputs["GPUs"] = "offered"  # GPU estimates also need the model's operation count
+        if member.tokenization != "inline":
+            inputs["tokenization"] = member.tokenization  # its steps are timed separately
+        if member.is_prompted:
+            inputs["scoring"] = SCORING_VERSION
+        if stated_s is None:
+            inputs["rows"] = self.rows_fingerprint
+            inputs["libraries"] = library_versions(member)
+            if is_here(file.machines):  # for other machines, any CPU is an equally good basis for estimates
+                inputs["CPU"] = local_hardware.cpu_name()
+
+        def measure() -> CoreTimes:
+            full_s = TIMING_S * (ENCODER_TIMING_SHARE if text_encoder_recipe(member) else 1)
+            budget_s = 0.0 if stated_s else full_s  # stated times replace the measured ones, so run only briefly
+            times = self._run(member, budget_s=budget_s, for_gpus=for_gpus)
+            previous = self._previous_times(name, inputs)
+            return times if previous is None else _without_noise(previous, times)
+
+        times = self.project.cache.get(
+            name,
+            inputs,
+            compute=measure,
+            read=lambda path: files.read(path, CoreTimes),
+            write=files.write,
+            survives_upgrade=True,
+        )
+        if self.pool.is_picture and lacks_step_shares(times):
+            times = self._with_step_shares(times, member, version)
+        if has_outdated_counts(times) or (times.by_size is None and self._has_mixed_rows):
+            times = self._recounted(times, member, inputs, for_gpus=for_gpus, is_stated=bool(stated_s))
+        if stated_s:
+            return times.model_copy(update={"seconds": stated_s, "machine": GIVEN_MACHINE, "used_vnni": None})
+        if times.used_vnni is None and times.machine == local_hardware.cpu_name():  # stored times may lack it
+            return times.model_copy(update={"used_vnni": uses_vnni(member, self.project.folder)})
+        if may_gain_from_threads(times) and thread_counts():
+            return times.model_copy(update={"thread_speedups": self._thread_speedups(member, version)})
+        return times
+
+    def _with_step_shares(self, times: CoreTimes, member: Member, version: str) -> CoreTimes:
+        """Add the preprocessing steps to stored times that lack them. New times would start a new search."""
+        retimed = self.project.cache.get(
+            f"steps/{digest(member.name)[:16]}.yaml",
+            {"model": version, "rows": self.rows_fingerprint, "libraries": library_versions(member)},
+            compute=lambda: self._run(member, budget_s=TIMING_S, for_gpus=False),
+            read=lambda path: files.read(path, CoreTimes),
+            write=files.write,
+            survives_upgrade=True,
+        )
+        if not retimed.step_shares or not retimed.host_share:
+            return times
+
+        scale = times.host_share / retimed.host_share
+        step_shares = {key: scale * share for key, share in retimed.step_shares.items()}
+        return times.model_copy(update={"step_shares": step_shares})
+
+    @cached_property
+    def _has_mixed_rows(self) -> bool:
+        return has_mixed_sizes(item_lengths(self.rows, self.pool))
+
+    def _recounted(
+        self, times: CoreTimes, member: Member, inputs: Mapping[str, str], *, for_gpus: bool, is_stated: bool
+    ) -> CoreTimes:
+        """Add the size curves to stored times that lack them, and replace their operation counts."""
+        retimed = self.project.cache.get(
+            f"sizes/{digest(member.name)[:16]}.yaml",
+            {**inputs, **RECOUNT_INPUTS} if times.work else inputs,
+            compute=lambda: self._run(member, budget_s=0.0 if is_stated else _BRIEF_S, for_gpus=for_gpus),
+            read=lambda path: files.read(path, CoreTimes),
+            write=files.write,
+            survives_upgrade=True,
+        )
+        counted = {"work": retimed.work or times.work, "gpu_passes": retimed.gpu_passes}
+        return times.model_copy(update={"by_size": times.by_size or retimed.by_size, **counted})
+
+    def _thread_speedups(self, member: Member, version: str) -> dict[int, float]:
+        return self.project.cache.get(
+            f"threads/{digest(member.name)[:16]}.yaml",
+            {"model": version, "libraries": library_versions(member)},
+            compute=lambda: measure_thread_speedups(member, self.pool, self.project.folder, self.rows),
+            read=lambda path: files.read(path, ThreadSpeedups),
+            write=files.write,
+            survives_upgrade=True,
+        ).speedups
+
+    def _run(self, member: Member, *, budget_s: float, for_gpus: bool) -> CoreTimes:
+        index = self.pool.members.index(member)
+        total = len(self.pool.members)
+
+        self.project.progress(_PROFILING, index, total)
+        times = core_times(member, self.pool, self.project.folder, self.rows, budget_s, for_gpus=for_gpus)
+        self.project.progress(_PROFILING, index + 1, total)
+        return times
+
+    def _previous_times(self, name: str, inputs: Mapping[str, str]) -> CoreTimes | None:
+        """Return the stale times in a file, if they are of the same model on the same rows."""
+        cache = self.project.cache
+        recorded = cache.recorded_inputs(name)
+        if not recorded or any(key in recorded and recorded[key] != inputs.get(key) for key in ("model", "rows")):
+            return None
+        with suppress(CoeError):  # a later release may have written the file
+            return files.read(cache.path(name), CoreTimes)
+        return None
+
+
+def _is_on_cpus(place: Place, hardware: Hardware) -> bool:
+    """Return whether a written placement rules out GPUs."""
+    cpus = {"cpu", *(offer.node_type.lower() for offer in hardware.prices.offers if not offer.accelerators_per_node)}
+    named = {machine.rpartition("/")[2].lower() for machine in place.machine}
+    return place.device == "CPU" or (bool(named) and named <= cpus)
+
+
+class Timings:
+    """The profiles of a project's models on its instance types, and of its hosted models.
+
+    The `students` stage supplies the data and the pool of all models: the distilled students and those of `coe.yaml`.
+    """
+
+    def __init__(
+        self, project: ProjectFolder, pricing: Pricing, students: Distillation, predictions: Predictions
+    ) -> None:
+        self._project = project
+        self._pricing = pricing
+        self._students = students
+        self._predictions = predictions
+
+    def profiles(self) -> Profiles:
+        """Return every model's profile on every instance type, corrected by what the service has measured.
+
+        Raises:
+            InvalidInput: A required model could run only on GPUs whose speed is unknown.
+        """
+        return corrected_profiles(self.uncorrected_profiles(), self.applied_timings())
+
+    def uncorrected_profiles(self) -> Profiles:
+        """Return `profiles` without the service's measurements."""
+        profiles = self._cached_profiles()
+        self._require_timings(profiles)
+        return profiles
+
+    def observed_timings(self) -> tuple[ObservedTiming, ...]:
+        """Return the service's stored measurements, carried over to the current models and rows."""
+        observations = stored_observations(self._project.cache)
+        if observations is None or not observations.timings:
+            return ()
+
+        return current_timings(observations.timings, self.estimates())
+
+    def estimates(self) -> Estimates:
+        """Return the current models' versions and uncorrected profiles, which measurements are compared with."""
+        return Estimates(self._cached_profiles(), self.versions_for_speed(), self.item_size)
+
+    @property
+    def item_size(self) -> float | None:
+        """The mean length of the rows that models are timed on; None if all inputs have one size."""
+        return None if self._students.pool.is_array else float(f"{self._row_length:.2g}") or None
+
+    def applied_timings(self) -> tuple[ObservedTiming, ...]:
+        """Return the `observed_timings` that no written timing overrules."""
+        observed = self.observed_timings()
+        profiles = self._cached_profiles().profiles if observed else ()
+        written = {(profile.member, profile.accelerator) for profile in profiles if is_written(profile)}
+        return tuple(timing for timing in observed if (timing.member, timing.accelerator) not in written)
+
+    def versions_for_speed(self) -> dict[str, str]:
+        """Return the `model_version` of each model."""
+        versions = self._model_versions()
+        return {member.name: model_version(member, versions[member.name]) for member in self._students.pool.members}
+
+    def baseline_profiles(self) -> Profiles | None:
+        """Return the profiles of the models as their owner runs them, or None if coe serves all of them that way."""
+        if not any(member.traits.loads_hub_model for member in self._students.pool.members):
+            return None
+
+        profiles = self.profiles()
+        nodes = self.node_profiles()
+        served = nodes.cpu_times
+        accelerated = [m for m in nodes.pool.members if m.name in served and is_accelerated(m, served[m.name])]
+        if not accelerated:
+            return None
+
+        torch_times = {member.name: self._time_in_torch(member) for member in accelerated}
+        cpus = {offer.cpu_side.accelerator for offer in nodes.hardware.prices.offers}
+        as_run = [
+            profile_in_torch(profile, served[profile.member], torch_times[profile.member])
+            if profile.member in torch_times and profile.accelerator in cpus and profile.origin != "imported"
+            else profile
+            for profile in profiles.profiles
+        ]
+        return None if tuple(as_run) == profiles.profiles else Profiles(profiles=tuple(as_run))
+
+    def _time_in_torch(self, member: Member) -> CoreTimes:
+        copy = in_torch(member)
+        timer = replace(self._timer, pool=self._timer.pool.model_copy(update={"members": (copy,)}))
+        return timer.time_model(copy, fingerprint(copy, self._project.folder), for_gpus=False)
+
+    def measure(self, address: str) -> Profiles:
+        """Profile the models on a Ray cluster, or on a temporary one for ``here``, and store the measurements."""
+        from coe.serving.cluster.temporary_cluster import temporary_gpu_cluster  # imports Ray
+
+        with self._pricing.including_all_gpus():
+            servers = [server for server in self.servers() if self._pricing.is_server_on_gpus(server.member)]
+            for server in servers:
+                server.measure(address)
+
+            try:
+                offers = self._pricing.prices.offers
+                with temporary_gpu_cluster(offers) if address == HERE else nullcontext(address) as cluster_address:
+                    self._measure_and_store(cluster_address)
+            except InvalidInput as error:
+                if not servers:
+                    raise
+                announce(self._project, f"Only the servers were measured. {error}")
+        return self._cached_profiles()
+
+    def measure_type(self, address: str, offer: Offer) -> list[Profile]:
+        """Profile the models on one instance type of a cluster, without storing the profiles.
+
+        A model that fails there is skipped, unless all do.
+        """
+        hardware = self._pricing.hardware
+        prices = hardware.prices.model_copy(update={"offers": (offer,)})
+        profiles, _ = self._profile_on_cluster(address, replace(hardware, prices=prices))
+        return profiles
+
+    def servers(self) -> list[ServerProfiles]:
+        """Return the source of the profiles of each model whose server `coe` starts."""
+        members = (member for member in self._students.pool.members if member.traits.is_server)
+        return [ServerProfiles(self._project, m, self._pricing, self._students, self._predictions) for m in members]
+
+    def node_profiles(self) -> NodeProfiles:
+        """Time the models on this machine if necessary, and return the source of their profiles on nodes."""
+        return self._node_profiles(self._model_versions())
+
+    def gpu_fitness(self) -> dict[str, GpuFitness]:
+        """Return the fitness of each network of `coe.yaml`, or nothing if no instance type has a GPU."""
+        if not self._pricing.hardware.real_gpus:
+            return {}
+
+        versions = self._model_versions()
+        networks = (member for member in self._pricing.gpu_capable_members() if member.traits.uses_gpu)
+        return {member.name: self._timer.fitness(member, versions[member.name]) for member in networks}
+
+    def gpu_reruns(self) -> GpuReruns:
+        """Return the store of the models' outputs on GPUs."""
+        certification_sample = self._predictions.table().split(CERTIFICATION_SPLIT)
+        return GpuReruns(self._project, certification_sample, self._students.data_fingerprint, self._model_versions())
+
+    @cached_property
+    def _timer(self) -> CpuTimer:
+        pool = self._students.pool
+        data = self._students.data
+        prevalence = {pool.classes.index(name): share for name, share in self._predictions.prevalence.items()}
+        return CpuTimer(self._project, pool, timing_sample(data.x, data.y, prevalence))
+
+    def _model_versions(self) -> dict[str, str]:
+        """Return each model's fingerprint, followed by its revision if it was retrained behind the same code."""
+        return {
+            member.name: fingerprint(member, self._project.folder) + self._predictions.revision(member.name)
+            for member in self._students.pool.members
+        }
+
+    def _node_profiles(self, versions: Mapping[str, str]) -> NodeProfiles:
+        hardware = self._pricing.hardware
+        cpu_times = apply_sharing_key(self._project.file, self._timer.time_models(versions, hardware))
+        return NodeProfiles(self._project, self._students.pool, hardware, cpu_times)
+
+    def _cached_profiles(self) -> Profiles:
+        project = self._project
+        versions = self._model_versions()
+        nodes = self._node_profiles(versions)
+        offers = nodes.hardware.profiled.offers
+
+        inputs = {f"model {name}": version for name, version in versions.items()}
+        inputs["rows"] = self._timer.rows_fingerprint
+        inputs["timings on this machine"] = digest(*(times.fingerprint() for times in nodes.cpu_times.values()))
+        inputs["machines"] = digest(*(f"{offer.accelerator} {offer.vcpus} {offer.market}" for offer in offers))
+        inputs["CPUs"] = digest(*(offer.cpu_side.accelerator for offer in offers))
+        inputs["timings"] = digest(project.file.timings, *(p.fingerprint() for p in imported_profiles(project)))
+        if project.file.memory_gib:
+            inputs["memory"] = digest(project.file.memory_gib)
+        inputs |= {f"server {server.member.name}": server.fingerprint() for server in self.servers()}
+        inputs |= {f"deployment {profile.member}": digest(profile.timings) for profile in self._deployment_profiles()}
+
+        return project.cache.get(
+            PROFILES_FILE,
+            inputs,
+            compute=lambda: self._all_profiles(nodes, self._valid_measurements(versions, nodes.cpu_times)),
+            read=lambda path: files.read(path, Profiles),
+            write=files.write,
+        )
+
+    def _all_profiles(self, nodes: NodeProfiles, measured: Sequence[Profile]) -> Profiles:
+        on_nodes = (with_size_curves(profile, nodes.cpu_times[profile.member]) for profile in nodes.merge(measured))
+        of_servers = (profile for server in self.servers() for profile in server.profiles())
+        return Profiles(
+            profiles=(*on_nodes, *of_servers, *self._hosted_profiles(measured), *self._deployment_profiles())
+        )
+
+    def _deployment_profiles(self) -> list[Profile]:
+        deployments = self._pricing.deployments
+        return [self._with_row_costs(deployments.profile(member), None) for member in deployments.members]
+
+    def _hosted_profiles(self, measured: Sequence[Profile]) -> list[Profile]:
+        """Return the hosted models' profiles. Those not in `measured` are timed, if the user approves the cost."""
+        pool = self._students.pool
+        prices = self._pricing.prices
+        hosted = [member for member in pool.members if member.traits.is_api and hosted_model(member, prices)]
+        profiles = {profile.member: profile for profile in measured if profile.accelerator == HOSTED}
+
+        untimed = tuple(member for member in hosted if member.name not in profiles)
+        if untimed:
+            untimed_pool = pool.model_copy(update={"members": untimed})
+            self._pricing.confirm_requests(untimed_pool, TIMED_REQUESTS)
+            today = date.today().isoformat()
+            timed = profile_hosted(
+                untimed_pool, self._project.folder, prices, self._timer.rows, runs=MIN_RUNS, today=today
+            )
+            profiles |= {profile.member: self._with_row_costs(profile, None) for profile in timed.profiles}
+        return [profiles[member.name] for member in hosted]
+
+    def _require_timings(self, profiles: Profiles) -> None:
+        """Raise `InvalidInput` if a required model, or every model, could run only on GPUs whose speed is unknown."""
+        file = self._project.file
+        hardware = self._pricing.hardware
+        unknown_gpus = sorted(gpu for gpu in hardware.real_gpus if not accelerators.has_datasheet_rates(gpu))
+        if not unknown_gpus:
+            return
+
+        offered = {HOSTED, *(offer.accelerator for offer in hardware.prices.offers if not offer.for_routers)}
+        placeable = {profile.member for profile in profiles.profiles if profile.accelerator in offered}
+        required = {file.reference, *(name for tier in file.cascade for name in tier.ask)}
+
+        for member in self._pricing.gpu_capable_members():
+            if member.name not in placeable and (member.name in required or not placeable):
+                gpus = " or ".join(unknown_gpus)
+                rule = f"{member.name} has no timing on {gpus}, and there is no datasheet to estimate one"
+                remedy = how_to_time(member.name, unknown_gpus[0], is_here=is_here(file.machines))
+                raise InvalidInput(Problem(location(self._project, "timings"), rule, remedy=remedy))
+
+    # --- Measurements -------------------------------------------------------------------------------------------------
+
+    def _measure_and_store(self, address: str) -> None:
+        cache = self._project.cache
+        self._cached_profiles()  # brings the recorded inputs up to date
+        inputs = cache.recorded_inputs(PROFILES_FILE)
+        versions = self._model_versions()
+        nodes = self._node_profiles(versions)
+
+        new, errors = self._profile_on_cluster(address, nodes.hardware)
+
+        measured = self._valid_measurements(versions, nodes.cpu_times)
+        measured += [self._with_row_costs(profile, nodes.cpu_times[profile.member]) for profile in new]
+        profiles = self._all_profiles(nodes, measured)
+        cache.store(PROFILES_FILE, inputs, lambda path: files.write(path, profiles))
+        if errors:
+            announce(self._project, "The other models' timings were stored.")
+            raise errors[0]
+
+    def _profile_on_cluster(self, address: str, hardware: Hardware) -> tuple[list[Profile], list[CoeError]]:
+        """Run the models on a cluster. Return their profiles, except on simulated GPUs, and the errors of the rest."""
+        from coe.project.code_packages import packages
+        from coe.serving.cluster.profile import profile_members  # imports Ray
+
+        project = self._project
+        real_gpus = hardware.real_gpus
+
+        def upload_code(member: Member) -> str | None:
+            references = {member.name: [member.file_references]}
+            return packages(project, "cluster", references, lambda _: None).get(member.name)
+
+        errors: list[CoeError] = []
+
+        def skip(member: Member, offer: Offer, error: CoeError) -> None:
+            errors.append(error)
+            announce(project, f"Skipped {member.name} on {offer.node_type}: {str(error).rstrip('.')}.")
+
+        pool = self._students.pool
+        on_nodes = tuple(member for member in pool.members if not member.traits.has_own_timer)
+        profiles = profile_members(
+            pool.model_copy(update={"members": on_nodes}),
+            project.folder,
+            hardware.prices,
+            address,
+            sample=self._timer.rows,
+            tries_larger=True,
+            today=date.today().isoformat(),
+            progress=lambda done, total: project.progress(_PROFILING, done, total),
+            code=upload_code,
+            rows=self.gpu_reruns().rows_to_rerun(self._students.data) if real_gpus else None,
+            repeated=lambda profile, reply: self.gpu_reruns().save(profile, reply),  # the GPU's outputs for `rows`
+            skip=skip,
+        ).profiles
+
+        simulated = {profile.accelerator for profile in profiles if profile.timed_on == "simulated_node"} & real_gpus
+        if simulated:
+            names = ", ".join(sorted(simulated))
+            announce(project, f"The cluster only simulates {names}, so plans keep using estimates for that hardware.")
+        return [profile for profile in profiles if profile.accelerator not in simulated], errors
+
+    def _valid_measurements(self, versions: Mapping[str, str], cpu_times: Mapping[str, CoreTimes]) -> list[Profile]:
+        """Return the stored measurements, of clusters and hosted models, that hold for the current models and rows."""
+        cache = self._project.cache
+        recorded = cache.recorded_inputs(PROFILES_FILE)
+        if not recorded:
+            return []
+
+        valid = []
+        for profile in files.read(cache.path(PROFILES_FILE), Profiles).profiles:
+            model = profile.member
+            is_paid_measurement = profile.origin == "measured" and not profile.is_timed_locally
+            if not is_paid_measurement or model not in versions or profile.devices is not None:
+                continue
+
+            measured_version = profile.code + self._predictions.revision(model)
+            if recorded.get(f"model {model}") != versions[model] or measured_version != versions[model]:
+                continue
+
+            current = self._for_current_rows(profile, cpu_times.get(model))
+            if current is not None:
+                valid.append(current.model_copy(update={"by_size": None}))  # that of the current rows is added later
+        return valid
+
+    def _for_current_rows(self, profile: Profile, times: CoreTimes | None) -> Profile | None:
+        """Return a measured profile if it holds for the current rows, and None otherwise."""
+        if profile.row_length is None:  # a stored profile without it was measured on the first rows
+            first_rows_length = float(lengths(self._students.data.x[:SAMPLE_ROWS]).mean())
+            if _is_within(SIMILAR_ROWS_FACTOR, first_rows_length, self._row_length):
+                return self._with_row_costs(profile, times)
+            # An upgrade alone must not cost money. `coe check` warns about such a profile.
+            return profile if profile.accelerator == HOSTED else None
+
+        if not _is_within(SIMILAR_ROWS_FACTOR, profile.row_length, self._row_length):
+            return None
+        if times is None or profile.row_core_s is None:
+            return profile
+        return profile if _is_within(SIMILAR_ROWS_FACTOR, profile.row_core_s, times.row_s) else None
+
+    def _with_row_costs(self, profile: Profile, times: CoreTimes | None) -> Profile:
+        """Record the current rows' mean length and CPU time in a profile, for `_for_current_rows` to compare later."""
+        row_core_s = None if times is None else times.row_s
+        return profile.model_copy(update={"row_length": self._row_length, "row_core_s": row_core_s})
+
+    @cached_property
+    def _row_length(self) -> float:
+        return float(lengths(self._timer.rows).mean())
+
+
+def _without_noise(stored: CoreTimes, new: CoreTimes) -> CoreTimes:
+    """Return the new times, but with the stored CPU seconds if they differ only by noise.
+
+    Any change in the times changes the costs and triggers a new search. Certifying its cascades would spend part of
+    the error budget.
+    """
+    is_confirmed = stored.seconds.keys() == new.seconds.keys() and all(
+        _is_within(NOISE_FACTOR, seconds, new.seconds[size]) for size, seconds in stored.seconds.items()
+    )
+    if is_confirmed:
+        new = new.model_copy(update={"seconds": stored.seconds, "by_size": stored.by_size or new.by_size})
+    if _is_within(NOISE_FACTOR, stored.host_item_s, new.host_item_s):
+        new = new.model_copy(update={"host_item_s": stored.host_item_s})
+    return new
+
+
+def _is_within(factor: float, first: float, second: float) -> bool:
+    return max(first, second) <= factor * min(first, second)

@@ -1,0 +1,209 @@
+"""A job from its table to its output: pilot sample, estimate, passes and certificate.
+
+Every step reads what is stored and does only the rest, so the same call resumes an interrupted job.
+"""
+
+from __future__ import annotations
+
+from collections.abc import Callable, Iterator
+from contextlib import ExitStack
+from dataclasses import replace
+
+from coe.deploy.services.project import ClassifierProject
+from coe.errors import CannotCertify, TooManyFailures, Unavailable
+from coe.ledger.report.jobs import Estimate, JobBill
+from coe.members.checks.batch_effects import check_batch_effects, may_depend_on_batch
+from coe.members.profiling.timing_sample import SAMPLE_ROWS
+from coe.project import job_records as records
+from coe.project.cache import digest
+from coe.project.check.recall_text import plan_recall_losses, recall_warning
+from coe.project.folder import locked
+from coe.project.history import pin_notice
+from coe.project.refutation import live_evidence
+from coe.project.stages.long_texts import long_row_notes, uncertified_row_notes
+from coe.project.stages.prompted_models import reply_warnings
+from coe.scoring.jobs.abandoned_batches import collect_abandoned_batches
+from coe.scoring.jobs.backends import Backends
+from coe.scoring.jobs.consent import Consent
+from coe.scoring.jobs.execution import JobExecutor
+from coe.scoring.jobs.inputs import ScoreOptions, ScoringProject
+from coe.scoring.jobs.pilot import MIN_ROWS, Pilot, PilotRows
+from coe.scoring.jobs.planning import JobPlanner
+from coe.scoring.jobs.population import Population
+from coe.scoring.jobs.reuse import TierSupply
+from coe.scoring.jobs.state import JobState
+from coe.scoring.jobs.table_notes import TableNotes
+from coe.scoring.passes import PassRunner
+from coe.scoring.result_file import ResultFile
+from coe.scoring.source import TableSource
+from coe.types import Plan, Pool
+
+
+def run_job(
+    project: ClassifierProject,
+    table: str,
+    destination: str,
+    options: ScoreOptions,
+    is_confirmed: Callable[[Estimate], bool],
+) -> JobBill:
+    """Score a table, or with `options.dry_run` only estimate the cost.
+
+    Args:
+        project: The project with the models.
+        table: The path or URI of the table.
+        destination: The path or URI of the result.
+        options: The options of `coe.score`.
+        is_confirmed: Called with each estimate; returns whether to continue.
+    """
+    source = TableSource(table, skip_malformed=options.skip_malformed)
+    output = ResultFile(destination, source, escapes_formulas=options.escape_formulas, in_parts=options.parts)
+    output.check_place()
+    scoring = ScoringProject(project, source, options)
+
+    plan = None
+    if scoring.uses_certified:
+        with locked(project, "coe score"):  # the job itself writes only to its own files
+            plan = project.plan()
+            _refuse_undone_or_refuted(project, plan)
+            if plan.cascade != plan.cascade.unmonitored:
+                plan = project.stages.plans.unmonitored_plan()
+
+    project.progress(f"reading {source.name}", 0, 1)
+    sample = PilotRows.read(scoring, options.seed)
+    output.check_schema(scoring.sample.copied)
+    notes = TableNotes.collect(source, scoring.sample, sample.layout, output)
+    reference = scoring.differs.of if plan is None else plan.workload.reference
+    pool = _job_pool(project, sample.layout.pool, plan, reference, source.rows)
+    long_rows = _long_row_notes(scoring, pool, sample)
+    guarantee_notes = _guarantee_notes(project, plan, sample)
+    model_notes = (*scoring.model_notes(), *reply_warnings(scoring, pool, sample.shared.x))
+    notes = replace(notes, warnings=(*notes.warnings, *model_notes, *long_rows, *guarantee_notes))
+
+    with ExitStack() as stack:
+        state = JobState(project, source, sample.layout, options.max_failed, stack)
+        stack.enter_context(output.lock(project.cache.path(f"{records.JOBS}/locks")))
+        state.open_job(pool, reference, _goal_key(scoring, plan, options), output, overwrite=options.overwrite)
+        project.progress(f"reading {source.name}", 1, 1)
+        if state.job.is_finished:
+            return notes.add_to_bill(records.bill_of(project, state.job))
+
+        runner = PassRunner(source, sample.layout, state.stores, state.open_meter(), project.progress)
+        backends = Backends(scoring, options, pool, state, runner, sample.read_cost, stack)
+        consent = Consent(
+            source.name, runner.meter.budget, options.max_usd, lambda quote: is_confirmed(notes.add_to(quote))
+        )
+        try:
+            estimate = _run_steps(project, plan, backends, Pilot(backends, sample, consent), consent, output)
+        except TooManyFailures:
+            state.delete_failed_rows(backends.pool)
+            raise
+
+    return notes.add_to_bill(replace(records.bill_of(project, state.job), estimate=estimate))
+
+
+def _run_steps(
+    project: ClassifierProject,
+    plan: Plan | None,
+    backends: Backends,
+    pilot: Pilot,
+    consent: Consent,
+    output: ResultFile,
+) -> Estimate:
+    """Take an open job to its output, or in a dry run to its estimate, and return that estimate."""
+    scoring = backends.project
+    certified = None if plan is None else plan.cascade
+
+    collect_abandoned_batches(backends)
+
+    # Measure the models on the pilot sample.
+    supply = TierSupply(backends, pilot)
+    if plan is None and backends.state.is_new and backends.state.job.rows >= MIN_ROWS:
+        _check_reference(backends, pilot.sample)
+    supply.prepare(certified)
+    if scoring.on_cluster and plan is None:
+        backends.profiles = scoring.profile_models(backends.pool.members, pilot.sample.shared.x[:SAMPLE_ROWS])
+    elif scoring.on_cluster:
+        backends.profiles = project.profiles()
+
+    # Choose the cascade, and plan its passes.
+    planner = JobPlanner(backends, pilot, Population(backends, pilot), backends.options.deadline_s)
+    executor = JobExecutor(planner, supply, consent)
+    with backends.connect(to_run=False):
+        job = executor.choose_cascade(certified)
+        estimate = planner.estimate(job, backends.runner.meter.spent_usd)
+    estimate = consent.with_limit(estimate, planner.largest_request_usd(estimate.passes))
+    if backends.options.dry_run:
+        return estimate
+
+    consent.confirm(estimate)
+    executor.commit(job)
+    with backends.connect(to_run=True):
+        executor.run_passes({planned.model: planned for planned in estimate.passes})
+
+    executor.check_unanswered_rows(prefers_reference=plan is None)
+    scales = plan.scales if plan is not None and plan.workload.is_label_free else executor.fit_scales()
+    executor.write_result(output, scales, prefers_reference=plan is None)
+    backends.state.clean_up()
+    return estimate
+
+
+def _refuse_undone_or_refuted(project: ClassifierProject, plan: Plan) -> None:
+    """Refuse the project's cascade if a rollback has undone it, or if audits have refuted its certificate."""
+    remedy = "Until then, certify the table itself with --differs"
+    if notice := pin_notice(project.cache):
+        raise Unavailable(f"{notice}\n{remedy}")
+    if refutation := live_evidence(project, plan).refutation:
+        raise CannotCertify(f"{refutation}\n{remedy}")
+
+
+def _check_reference(backends: Backends, sample: PilotRows) -> None:
+    """Refuse a reference model that depends on its batch, since its batches will have only the escalated rows.
+
+    The other models need no test, because the certificate is about the outputs that they have really given.
+    """
+    reference = backends.pool.member(backends.state.job.reference)
+    if may_depend_on_batch(reference):
+        check_batch_effects(reference, backends.pool, backends.project.folder, sample.shared.x)
+
+
+def _long_row_notes(scoring: ScoringProject, pool: Pool, sample: PilotRows) -> Iterator[str]:
+    """Yield the notes on the texts of the pilot sample that exceed a model's token limit."""
+    if pool.is_text or pool.is_record:
+        items = sample.shared.x
+        name = "rows" if len(sample.shared) == scoring.source.rows else "random rows"
+        yield from long_row_notes(scoring, pool, pool.members, items, digest(*items.flat), name)
+
+
+def _guarantee_notes(project: ClassifierProject, plan: Plan | None, sample: PilotRows) -> Iterator[str]:
+    """Yield the warnings about rare classes and long texts that the job's certificate does not protect."""
+    if plan is None:
+        return
+
+    yield from uncertified_row_notes(plan, sample.shared.x)
+    if losses := plan_recall_losses(project.file, project.stages, plan):
+        yield recall_warning(plan.workload, losses)
+
+
+def _job_pool(project: ClassifierProject, pool: Pool, plan: Plan | None, reference: str, n_rows: int) -> Pool:
+    """Return the pool with only the models that the job may use."""
+    if plan is not None:
+        names = dict.fromkeys((*plan.cascade.members, reference))
+        return pool.model_copy(update={"members": tuple(project.pool.member(name) for name in names)})
+    if n_rows < MIN_ROWS:
+        return pool.model_copy(update={"members": (pool.member(reference),)})
+    return pool
+
+
+def _goal_key(scoring: ScoringProject, plan: Plan | None, options: ScoreOptions) -> str:
+    """Return the settings that distinguish jobs on the same table and models. The ids of stored jobs depend on it."""
+    if plan is None:
+        goal = str((scoring.differs, scoring.confidence, scoring.file.students, options.seed))
+    else:
+        goal = plan.cascade.tiers_fingerprint()
+    if not options.escape_formulas:
+        goal += " unescaped"
+    if options.string_ids:
+        goal += " string-ids"
+    if options.parts:
+        goal += " parts"
+    return f"{goal} {scoring.id_columns}"

@@ -1,0 +1,232 @@
+"""The source of a job's cheap models: students that it trains, or a first tier that an earlier job has kept.
+
+A new job takes one of three ways, and a resumed job stays on its way:
+
+- `nothing`: all models answer the pilot sample, and the reference model also the rows that train the students.
+- `students`: the same without training. The pilot sample shows whether the kept students still pay.
+- `tier`: the hosted reference model has answered part of the table before, or the table is too small for a pilot
+  sample. Earlier samples stand in for it.
+
+The certificate never rests on any of this. It always comes from a new sample.
+"""
+
+from __future__ import annotations
+
+import math
+
+import numpy as np
+
+from coe.cascade.table_certificate import TableGuarantee, answers_and_scores, count_reaching
+from coe.cascade.table_forecast import evidence_of, pooled_evidence
+from coe.errors import InvalidInput
+from coe.scoring.jobs.backends import Backends
+from coe.scoring.jobs.kept_tiers import TierShelf
+from coe.scoring.jobs.pilot import MIN_ROWS, Pilot
+from coe.scoring.jobs.training import train_students
+from coe.types import BoolArray, Cascade, FloatArray, IntArray, Member
+from coe.types.jobs import FirstTier, KeptTier
+
+MIN_CACHED_PILOT_ROWS = 5
+"""The number of cached answers for the pilot sample that shows that earlier jobs have scored part of the table."""
+MAX_LOST_SHARE = 0.2
+"""The loss in the share of answered rows at which a tier is replaced. Training takes at most this share of the rows."""
+
+
+class TierSupply:
+    """Runs the pilot sample with the cheap models that a job may use, and keeps its certified tier for later jobs."""
+
+    def __init__(self, backends: Backends, pilot: Pilot) -> None:
+        self._backends = backends
+        self._pilot = pilot
+        self._state = backends.state
+        self._project = backends.project
+        self._reference = backends.state.job.reference
+        self._own_pool = backends.pool
+
+    def prepare(self, certified: Cascade | None) -> None:
+        """Add the cheap models to the backends' pool, and store the outputs from which the job is planned."""
+        for member in self._backends.pool.members:
+            self._pilot.open_store(member)
+
+        if certified is not None:
+            self._prepare_certified(certified)
+            return
+
+        if self._state.is_new:
+            self._check_out()
+        if self._state.job.kept is None or not self._prepare_kept(self._state.job.kept):
+            self._prepare_new()
+
+        # A resumed job may have chosen a student that could not be trained this time.
+        first_tier = self._state.job.first_tier
+        if first_tier is not None and any(model not in self._state.stores for model in first_tier.members):
+            self._state.reset_cascade()
+
+    def keep(self, tier: FirstTier, guarantee: TableGuarantee, sample: IntArray, passing_index: int | None) -> None:
+        """Keep a tier for later jobs if it has paid, with what its certification sample has shown.
+
+        Args:
+            tier: The job's first tier.
+            guarantee: The guarantee that was tested.
+            sample: The positions of the certification sample.
+            passing_index: The index of the certified threshold, or None if none has passed.
+        """
+        job = self._state.job
+        earlier = job.kept if job.kept is not None and self._has_same_limit(job.kept) else None
+        if earlier is not None and job.rows >= MIN_ROWS:
+            accepted = self._acceptable_share(tier, sample, guarantee.budget / guarantee.rows)
+            if not _still_pays(earlier, accepted):
+                self._shelf.discard()
+                return
+
+        if job.reuses == "tier":
+            assert earlier is not None
+            evidence = pooled_evidence(earlier.evidence, evidence_of(*self._compare(tier, sample), tier.thresholds))
+            self._shelf.save(earlier.model_copy(update={"evidence": evidence}))
+        elif passing_index is not None:
+            thresholds = tier.thresholds[: passing_index + 1]
+            random_rows = np.union1d(sample, self._pilot.planning_rows)
+            score, _ = self._compare(tier)
+            cheap_models = map(self._backends.pool.member, tier.members)
+            kept = KeptTier(
+                tier=tier.model_copy(update={"thresholds": thresholds}),
+                students=tuple(member for member in cheap_models if member.name not in self._project.file.models),
+                max_differing=self._project.differs.at_most,
+                evidence=evidence_of(*self._compare(tier, random_rows), thresholds),
+                accepted=float(np.mean(score >= thresholds[-1])) if earlier is None else earlier.accepted,
+            )
+            self._shelf.save(kept)
+
+    def _prepare_certified(self, cascade: Cascade) -> None:
+        """Measure the project's cascade, without a hosted last model if earlier jobs have shown its price."""
+        is_priced = (
+            self._backends.is_hosted(self._reference) and self._backends.hosted(self._reference).pricer.has_history
+        )
+        if is_priced and len(cascade.tiers) == 2 and cascade.tiers[-1].members == (self._reference,):
+            self._pilot.run_preview(cascade.tiers[0].members)
+        else:
+            self._pilot.run(with_training_rows=False)
+
+    def _prepare_new(self) -> None:
+        self._pilot.run(with_training_rows=True)
+        if not len(self._pilot.sample.training):
+            return
+
+        for student in train_students(self._backends, self._pilot):
+            if isinstance(student, str):
+                self._backends.notify(student)
+            else:
+                self._add_model(student)
+                self._pilot.run_model(student.name, self._pilot.sample.shared)
+
+    def _check_out(self) -> None:
+        """Record in a new job what it reuses."""
+        kept = self._shelf.check_out()
+        if kept is None:
+            return
+
+        if self._can_skip_pilot(kept):
+            self._state.update(reuses="tier", kept=kept)
+        elif kept.students and self._state.job.rows >= MIN_ROWS:
+            self._state.update(reuses="students", kept=kept)
+
+    def _can_skip_pilot(self, kept: KeptTier) -> bool:
+        if not self._backends.is_hosted(self._reference) or not self._has_same_limit(kept):
+            return False
+
+        reference = self._backends.hosted(self._reference)
+        keys, _ = reference.identify(self._pilot.sample.shared.x)
+        is_familiar = len(reference.cache.get(keys)) >= MIN_CACHED_PILOT_ROWS
+        return reference.pricer.has_history and (is_familiar or self._state.job.rows < MIN_ROWS)
+
+    def _prepare_kept(self, kept: KeptTier) -> bool:
+        """Run the kept models, and return whether to use them. If not, the job is left as if nothing had been kept."""
+        reason = self._try_students(kept)
+        if not reason:
+            self._run_kept(kept)
+            reason = self._judge(kept)
+        if not reason:
+            self._backends.notify(f"Reusing {' + '.join(kept.tier.members)} from an earlier job.")
+            return True
+
+        self._backends.notify(f"The first tier of an earlier job is replaced, because {reason}.")
+        self._backends.pool = self._own_pool
+        for student in kept.students:
+            self._state.delete_store(student.name)
+        self._state.reset_cascade()
+        self._state.update(reuses="nothing", kept=None)
+        return False
+
+    def _try_students(self, kept: KeptTier) -> str:
+        """Add the kept students to the pool. Return the reason if they no longer run, as after a library's upgrade."""
+        try:
+            for student in kept.students:
+                self._add_model(student)
+                self._pilot.run_model(student.name, self._pilot.sample.shared)
+        except InvalidInput as error:
+            return f"it no longer runs ({' '.join(str(error).split())[:200]})"
+        return ""
+
+    def _run_kept(self, kept: KeptTier) -> None:
+        if self._state.job.reuses == "students":
+            self._pilot.run(with_training_rows=False)
+            return
+
+        # The pool of a small table has only the reference model.
+        for name in kept.tier.members:
+            if name not in self._state.stores:
+                self._add_model(self._backends.runner.layout.pool.member(name))
+        self._pilot.run_preview(kept.tier.members)
+
+    def _judge(self, kept: KeptTier) -> str:
+        """Return the reason if a kept tier no longer pays on the pilot sample, and a new one can be chosen."""
+        job = self._state.job
+        is_chosen = job.first_tier is not None or job.cascade is not None
+        if is_chosen or job.rows < MIN_ROWS or not self._has_same_limit(kept):
+            return ""
+
+        # Without a pilot sample for the reference model, only the scores can show a change.
+        compared_rows = self._pilot.rows if job.reuses == "students" else None
+        accepted = self._acceptable_share(kept.tier, compared_rows, kept.max_differing)
+        if _still_pays(kept, accepted):
+            return ""
+        return f"it would answer {accepted:.0%} of the rows instead of {kept.accepted:.0%}"
+
+    def _acceptable_share(self, tier: FirstTier, sample: IntArray | None, max_differing: float) -> float:
+        """Return the share of the pilot sample that a tier answers at its lowest threshold that `sample` allows.
+
+        A threshold is allowed unless clearly more than the share `max_differing` of the sample differs. This is more
+        lenient than the certificate, so that one unlucky sample does not cost a new training.
+        """
+        n_accepted = count_reaching(self._compare(tier)[0], tier.thresholds)
+        if sample is not None:
+            score, differs = self._compare(tier, sample)
+            n_expected = max_differing * len(sample)
+            n_differing = count_reaching(score[differs], tier.thresholds)
+            n_accepted = n_accepted[n_differing <= n_expected + 2 * math.sqrt(n_expected)]
+        return float(n_accepted.max(initial=0) / len(self._pilot.sample.shared))
+
+    def _compare(self, tier: FirstTier, rows: IntArray | None = None) -> tuple[FloatArray, BoolArray]:
+        """Return a tier's scores, by default for the pilot sample, and whether the reference model differs."""
+        outputs = self._pilot.outputs(rows)
+        answers, score = answers_and_scores(tier.members, tier.rule, outputs.outputs(tier.members))
+        return score, answers != outputs[self._reference].answers
+
+    def _add_model(self, member: Member) -> None:
+        pool = self._backends.pool
+        self._backends.pool = pool.model_copy(update={"members": (member, *pool.members)})
+        self._pilot.open_store(member)
+
+    def _has_same_limit(self, kept: KeptTier) -> bool:
+        return kept.max_differing == self._project.differs.at_most
+
+    @property
+    def _shelf(self) -> TierShelf:
+        all_models = self._backends.runner.layout.pool
+        key = self._state.tier_key(all_models, self._reference, self._project.file.students)
+        return TierShelf(self._project, key, self._state.students_folder)
+
+
+def _still_pays(kept: KeptTier, accepted: float) -> bool:
+    """Return whether a tier that now answers this share of the rows is still worth more than choosing a new one."""
+    return accepted >= max(kept.accepted - MAX_LOST_SHARE, kept.accepted / 2)

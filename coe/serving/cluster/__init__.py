@@ -1,0 +1,1 @@
+"""The Ray cluster: connections, nodes and their instance types, uploads, and what the installed Ray can do."""

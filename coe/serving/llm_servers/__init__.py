@@ -1,0 +1,1 @@
+"""Self-hosted language models as Ray Serve deployments."""
