@@ -33,7 +33,7 @@ from benchmarks.service.disturbances.virtual import with_workload
 from benchmarks.service.serving import URL, plan_of, running
 from benchmarks.service.serving_apps import first_tier, last_tier
 from coe.cost.node_room import ROUTER_GIB
-from coe.ledger import read_ledger
+from coe.ledger import plans_in, read_ledger
 from coe.serving.app import CascadeArgs, build
 from coe.serving.cluster.labels import SERVE_ENV
 from coe.serving.cluster.serve_state import deployment_details
@@ -216,11 +216,12 @@ def main() -> None:
         with served(partial(build_version, 0)):
             soak = asyncio.run(run(args.minutes, build_version))
 
-        answers = (record for record in read_ledger(Path(folder)).records if isinstance(record, Answer))
-        print("Causes in the ledger, for all clients:", dict(Counter(answer.cause or "none" for answer in answers)))
+        rows = [{"event": name, **counts, "router MiB": soak.peak_mib[name]} for name, counts in soak.outcomes.items()]
+        publish("A soak with one misbehaving client", rows, args.json)
 
-    rows = [{"event": event, **counts, "router MiB": soak.peak_mib[event]} for event, counts in soak.outcomes.items()]
-    publish("A soak with one misbehaving client", rows, args.json)
+        records = (record for plan in plans_in(folder) for record in read_ledger(folder, plan).records)
+        causes = Counter(record.cause or "none" for record in records if isinstance(record, Answer))
+        print("Causes in the ledger, for all clients:", dict(causes))
 
 
 if __name__ == "__main__":
