@@ -28,7 +28,7 @@ from coe.cascade.search import budget_choices, most_accurate, search
 from coe.cascade.space import Space
 from coe.cost.calls import constant
 from coe.cost.formatting import align_columns
-from coe.members.recorded.common import drawn_splits
+from coe.members.recorded.importing import drawn_splits
 from coe.project.stages.cascades import MAX_CONFIGURATIONS
 from coe.types import ABSTAINED, Cascade, Front, Tier
 from coe.types.tables import PredictionTable

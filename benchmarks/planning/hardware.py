@@ -79,7 +79,9 @@ def hardware(data: Path, most_offers: int | None = None, spot: bool = False) -> 
     asked = PriceOptions(
         day="2026-07-20", skip_unusable=True, markets=("on_demand", "spot") if spot else ("on_demand",)
     )
-    prices, _ = import_prices("cloud-vm", [data / "prices_cloud" / "cloud_vm_prices.csv.gz"], asked)
+    prices, _ = import_prices(
+        "benchmarks.datasets.readers.cloud_vm:read", [data / "prices_cloud" / "cloud_vm_prices.csv.gz"], asked
+    )
     speed = speeds(data)
     known = [o for o in prices.offers if o.accelerators_per_node and o.region in REGIONS and _name(o) in speed]
     cpu = min(

@@ -32,7 +32,7 @@ RIVAL = "keras/xception"
 def measured(folder: Path, names: tuple[str, ...], differs: float, runs: int) -> dict[str, float]:
     """The figures of so many runs with these models; with all of them where `names` is empty."""
     options = PredictionOptions(cost=SPEED, uncosted="drop", members=names)
-    recorded = import_predictions("topk", folder, options)
+    recorded = import_predictions("benchmarks.datasets.readers.topk:read", folder, options)
     assert recorded.costs is not None
     table, usd = recorded.table, {name: recorded.costs.per_call[name] for name in recorded.table.members}
     theirs, rows = table.outputs([REFERENCE]).answers[:, 0], len(table)

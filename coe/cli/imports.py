@@ -31,7 +31,7 @@ def profiles(
         str,
         typer.Argument(
             metavar="KIND",
-            help="timm, mlperf, mlperf-log, batch-latency, perf-analyzer, vllm, yaml, or package.module:reader",
+            help="timm, mlperf, mlperf-log, perf-analyzer, vllm, yaml, or package.module:reader",
         ),
     ],
     paths: Annotated[list[Path], typer.Argument(metavar="FILE", help="Input files, plain or .gz.")],
@@ -161,7 +161,7 @@ def _pairs(option: str, given: Many) -> dict[str, str]:
 
 
 def predictions(
-    kind: Annotated[str, typer.Argument(metavar="KIND", help="plain, topk, texts, apis, or package.module:reader")],
+    kind: Annotated[str, typer.Argument(metavar="KIND", help="plain, or package.module:reader")],
     path: Annotated[Path, typer.Argument(metavar="PATH", help="Input file or folder.")],
     out: Out = Path("predictions.npz"),
     member: Annotated[Many, typer.Option("--member", help="Keep this model; repeat for more.")] = None,
@@ -185,9 +185,7 @@ def predictions(
         ),
     ] = "distinct",
     task: Annotated[str, typer.Option("--task", help="Data set to read, if the folder has several.")] = "",
-    cost: Annotated[
-        str, typer.Option("--cost", help="Cost of a call: a column of models.csv, or listed or size-class for texts.")
-    ] = "",
+    cost: Annotated[str, typer.Option("--cost", help="Which of its costs a reader of your own takes.")] = "",
     costs: Annotated[
         Path | None, typer.Option("--costs", help="Also write the costs of calls to this file.", callback=place)
     ] = None,
@@ -224,7 +222,7 @@ def predictions(
     )
     found = import_predictions(kind, path, asked)
     if costs is not None and found.costs is None:
-        remedy = "for the kinds topk, texts and apis, select them with --cost"
+        remedy = "remove --costs, or use a reader that records them"
         raise InvalidInput(Problem("--costs", "the input gives no costs of calls", remedy=remedy))
 
     notify(found.notes)

@@ -31,11 +31,11 @@ from benchmarks.datasets import (
 )
 from benchmarks.datasets.bfcl_calls import canonical_answer
 from benchmarks.datasets.llm_prices import PRICES, PRICES_PATH
+from benchmarks.datasets.readers import topk
 from benchmarks.datasets.tokenizer import VOCABULARY, VOCABULARY_PATH, Tokenizer
 from benchmarks.gateway.recorded_replies import read_sets
 from benchmarks.planning.hardware import YARDSTICK, gunzipped_rows, hardware, imagenet_throughputs
-from coe.members.recorded import topk
-from coe.members.recorded.common import PredictionOptions
+from coe.members.recorded.importing import PredictionOptions
 
 TIMM_FILE = {
     "results/benchmark-infer-amp-nchw-pt240-cu124-rtx4090.csv": (

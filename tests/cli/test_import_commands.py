@@ -1,6 +1,5 @@
 """`coe import` with recorded texts, price lists and MLPerf results."""
 
-import shutil
 from pathlib import Path
 
 import pytest
@@ -28,9 +27,9 @@ def command(tmp_path, monkeypatch, capsys):
 
 def test_predictions_are_imported_with_their_costs(command):
     texts(Path())
-    line = "import predictions texts . --costs costs.yaml -o new.npz"
+    line = "import predictions benchmarks.datasets.readers.texts:read . --costs costs.yaml -o new.npz"
 
-    assert "select them with --cost" in command(line, exit_code=2)
+    assert "remove --costs" in command(line, exit_code=2)
     assert "add --drop-uncosted" in command(f"{line} --cost listed", exit_code=2)
     command(f"{line} --cost listed --drop-uncosted")
 
@@ -43,30 +42,10 @@ def test_one_task_is_imported_without_its_incomplete_models(command):
     Path("sums_questions.csv").write_text("item_id,gold\ns1,1\ns2,2\ns3,3\n")
     Path("sums_answers.csv").write_text("item_id,rare,frequent\ns1,1,1\ns2,,2\ns3,,\n")
 
-    command("import predictions texts . --task sums --complete 0.5 -o new.npz")
+    command("import predictions benchmarks.datasets.readers.texts:read . --task sums --complete 0.5 -o new.npz")
 
     table = coe.read("new.npz")
     assert (table.members, table.items.tolist()) == (("frequent",), ["s1", "s2"])
-
-
-def test_cloud_instances_are_imported(command):
-    shutil.copy(SAMPLES / "cloud_vm.csv", ".")
-
-    command("import prices cloud-vm cloud_vm.csv --date 2026-11-20 --accelerator T4 --skip-unusable -o new.yaml")
-
-    assert {offer.accelerator for offer in coe.read("new.yaml").offers} == {"T4"}
-
-
-def test_token_prices_are_imported_without_free_and_image_models(command):
-    Path("llm.csv").write_text(
-        "key,provider,mode,usd_in_per_mtok,usd_out_per_mtok\n"
-        "paid,acme,chat,2.5,10\nfree,acme,chat,0,0\npainter,acme,image_generation,1,1\n"
-    )
-
-    command("import prices llm-csv llm.csv --date 2026-11-20 -o new.yaml")
-
-    (api,) = coe.read("new.yaml").apis
-    assert (api.model, api.usd_per_million_prompt_tokens, api.usd_per_million_completion_tokens) == ("paid", 2.5, 10)
 
 
 def test_mlperf_results_become_batch_latencies(command):

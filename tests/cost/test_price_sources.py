@@ -33,8 +33,8 @@ from tests.support.published_data import DATA, needs_data, skip_without
 ROOT = Path(__file__).parents[2]
 SAMPLES = ROOT / "tests/samples"
 SNAPSHOT = ROOT / "coe/cost/prices.json"
-CLOUDS = "coe.cost.sources.cloud_vm:read"
-NO_PROVIDER = (CLOUDS, "fullstack", "litellm")
+CLOUDS = "benchmarks.datasets.readers.cloud_vm:read"
+NO_PROVIDER = (CLOUDS, "litellm")
 """Kinds whose files say whose prices they hold."""
 
 
@@ -150,18 +150,6 @@ def test_a_share_of_an_accelerator_is_no_offer(tmp_path: Path) -> None:
         import_prices(CLOUDS, [path], PriceOptions(accelerators=("RTX-PRO-6000",)))
 
 
-def test_full_stack_tables() -> None:
-    offers, _, notes = read("fullstack", "fullstack.csv")
-    assert offers["p4d.24xlarge"].accelerator == "A100-40GB"
-    assert offers["p4d.24xlarge-spot"].usd_per_hour == 9.83
-    assert offers["runpod-8xA40"].provider == "RunPod"
-    assert "4 x $0.29 versus $1.44" in notes
-    assert offers["cudo-compute-4xA4000"].usd_per_hour == 1.44
-    serverless, _, _ = read("fullstack-serverless", "fullstack_serverless.csv")
-    assert {o.market for o in serverless.values()} == {"serverless"}
-    assert serverless["banana-1xA5000"].usd_per_hour == 2.32
-
-
 def test_litellm() -> None:
     _, prices, notes = read("litellm", "litellm.json")
     nova = prices.api("amazon.nova-lite-v1:0")
@@ -242,7 +230,6 @@ def test_our_own_yaml_is_given_our_names(tmp_path: Path) -> None:
     [
         ("skypilot", "skypilot_lambda_vms.csv", {"providers": ("lambda",)}),
         ("gpuhunt", "gpuhunt_lambdalabs.csv", {"providers": ("lambda",)}),
-        ("fullstack", "fullstack.csv", {}),
         ("litellm", "litellm.json", {}),
     ],
 )
@@ -283,8 +270,6 @@ def test_what_is_imported_can_be_written_and_read_again(kind: str, name: str, as
             "True or False, got 'no'",
         ),
         ("gpuhunt", "gpuhunt_lambdalabs.csv", "i2,us,1.0,30,240,2", "i1,us,0.7,30,240,1", "'i1' has 2 prices"),
-        ("fullstack", "fullstack.csv", "GPU RAM", "Name", "every column needs a unique name"),
-        ("fullstack", "fullstack.csv", "Volta,1,16", "Volta,0.5,16", "GPUs: must be >= 1, got 0.5"),
         ("litellm", "litellm.json", "6e-08", "-6e-08", "must be a number >= 0, got -6e-08"),
         ("litellm", "litellm.json", "6e-08", '"free"', "must be a number >= 0"),
         ("litellm", "litellm.json", "{", "", "is not valid JSON"),
@@ -301,7 +286,7 @@ def test_bad_rows_are_named_and_not_skipped(
         import_prices(
             kind,
             [path],
-            PriceOptions(day="2026-11-01", providers=() if "l" in kind[:2] or kind == "fullstack" else ("p",)),
+            PriceOptions(day="2026-11-01", providers=() if "l" in kind[:2] else ("p",)),
         )
 
 
@@ -321,7 +306,6 @@ SAMPLE_OF = {
     "skypilot": "skypilot_gcp_vms.csv",
     "gpuhunt": "gpuhunt_lambdalabs.csv",
     CLOUDS: "cloud_vm.csv",
-    "fullstack": "fullstack.csv",
     "litellm": "litellm.json",
 }
 
@@ -557,8 +541,6 @@ def test_every_cloud_figure_of_the_snapshot_is_published() -> None:
     ("kind", "name", "least"),
     [
         (CLOUDS, "prices_cloud/cloud_vm_prices.csv.gz", 400),
-        ("fullstack", "prices_cloud/cloud_gpus_fullstack.csv", 250),
-        ("fullstack-serverless", "prices_cloud/serverless_gpus_fullstack.csv", 60),
     ],
 )
 def test_the_published_tables_are_sane(kind: str, name: str, least: int) -> None:
@@ -580,22 +562,6 @@ def test_the_published_tables_are_sane(kind: str, name: str, least: int) -> None
         )
 
 
-@needs_data("prices_cloud/cloud_gpus_fullstack.csv")
-def test_two_independent_tables_agree_on_list_prices() -> None:
-    """Google's on-demand price of an A100 machine and AWS' of a T4 machine stand in both tables."""
-    full, _ = import_prices(
-        "fullstack",
-        [DATA / "prices_cloud/cloud_gpus_fullstack.csv"],
-        PriceOptions(day="2025-03-07", skip_unusable=True, providers=("AWS",)),
-    )
-    ours = {o.node_type: o.usd_per_hour for o in files.read_prices(SNAPSHOT).offers}
-    theirs = {o.node_type: o.usd_per_hour for o in full.offers}
-    both = {n for n in ours if n in theirs}
-    assert {"g4dn.xlarge", "p3.2xlarge"} <= both
-    assert ours["g4dn.xlarge"] == pytest.approx(theirs["g4dn.xlarge"], abs=0.005)
-    assert ours["p3.2xlarge"] == pytest.approx(theirs["p3.2xlarge"], abs=0.005)
-
-
 # --- The command line -------------------------------------------------------------------------------------------------
 
 
@@ -614,7 +580,7 @@ def test_import_prices_from_the_command_line(tmp_path: Path, capsys: pytest.Capt
         run(["import", "prices", "skypilot", sample, *asked[:4], "--accelerator", "a100-sxm-40gb", "-o", str(out)]) == 0
     )
     assert run(["import", "prices", "nosuch", sample]) == 2
-    assert "known: cloud-vm, fullstack" in capsys.readouterr().err
+    assert "known: gpuhunt, litellm" in capsys.readouterr().err
 
 
 def test_the_list_that_ships_is_shown_with_ages_and_sources(capsys: pytest.CaptureFixture[str]) -> None:

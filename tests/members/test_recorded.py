@@ -17,13 +17,13 @@ from coe.cost.calls import call_costs
 from coe.errors import InvalidInput
 from coe.ledger.report.views.front_plot import front_plot
 from coe.members.recorded import PredictionOptions, import_predictions
-from coe.members.recorded.common import drawn_splits
+from coe.members.recorded.importing import drawn_splits
 from coe.types import ABSTAINED, MISSING_VOTE, Cascade, Tier
 from coe.types.tables import PredictionTable
 from tests.members.recorded_case import texts
 from tests.support.published_data import DATA, skip_without
 
-TEXTS, TOPK, APIS = (f"coe.members.recorded.{kind}:read" for kind in ("texts", "topk", "apis"))
+TEXTS, TOPK, APIS = (f"benchmarks.datasets.readers.{kind}:read" for kind in ("texts", "topk", "apis"))
 
 
 def test_texts_become_a_table_with_prices_by_token(tmp_path: Path) -> None:

@@ -11,7 +11,7 @@ from collections.abc import Callable, Sequence
 from pathlib import Path
 
 from coe.cost.rentals import named_offers
-from coe.cost.sources import cloud_vm, fullstack, gpuhunt, litellm, owned, plain, skypilot, token_csv
+from coe.cost.sources import gpuhunt, litellm, owned, plain, skypilot
 from coe.cost.sources.options import PriceOptions, PriceReading
 from coe.errors import InvalidInput, Problem
 from coe.types import Offer, Prices
@@ -22,11 +22,7 @@ Reader = Callable[[Path, PriceOptions], PriceReading]
 READERS: dict[str, Reader] = {
     "skypilot": skypilot.read,
     "gpuhunt": gpuhunt.read,
-    "cloud-vm": cloud_vm.read,
-    "fullstack": fullstack.read,
-    "fullstack-serverless": fullstack.read_serverless,
     "litellm": litellm.read,
-    "llm-csv": token_csv.read,
     "owned": owned.read,
     "yaml": plain.read,
 }

@@ -1,7 +1,6 @@
 """Import of predictions that others recorded.
 
-`plain` reads a CSV, Parquet or NPZ file with one row per item. `topk`, `texts` and `apis` read the layouts of
-published data sets, with the costs of calls. A reader of your own is named by its path.
+`plain` reads a CSV, Parquet or NPZ file with one row per item. A reader of your own is named by its path.
 """
 
 from __future__ import annotations
@@ -10,16 +9,11 @@ from collections.abc import Callable
 from pathlib import Path
 
 from coe.errors import InvalidInput, Problem
-from coe.members.recorded import apis, plain, texts, topk
-from coe.members.recorded.common import PredictionOptions, Recorded
+from coe.members.recorded import plain
+from coe.members.recorded.importing import PredictionOptions, Recorded
 from coe.utils.plugins import import_path
 
-READERS: dict[str, Callable[[Path, PredictionOptions], Recorded]] = {
-    "plain": plain.read,
-    "topk": topk.read,
-    "texts": texts.read,
-    "apis": apis.read,
-}
+READERS: dict[str, Callable[[Path, PredictionOptions], Recorded]] = {"plain": plain.read}
 
 
 def import_predictions(kind: str, path: Path, asked: PredictionOptions) -> Recorded:

@@ -18,7 +18,8 @@ from coe.errors import InvalidInput, Problem, Unavailable
 from coe.io.data.cells import WHOLE
 from coe.io.data.labels import alike, listed, spelled
 from coe.io.data.table import plainly_named
-from coe.members.recorded.common import (
+from coe.members.recorded.extract import extraction
+from coe.members.recorded.importing import (
     PredictionOptions,
     Recorded,
     arrays_of,
@@ -28,7 +29,6 @@ from coe.members.recorded.common import (
     member_names,
     rows_of,
 )
-from coe.members.recorded.extract import extraction
 from coe.types import ABSTAINED, MISSING_VOTE
 from coe.types.tables import SPLITS, PredictionTable
 

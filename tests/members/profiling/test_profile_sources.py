@@ -25,6 +25,7 @@ from tests.support.published_data import DATA, needs_data
 SAMPLES = Path(__file__).parents[2] / "samples"
 
 TIMM = {"day": "2024-08-21", "accelerator": "RTX-3090", "precision": "fp16", "p99_factor": 1.2}
+PROTEUS = "benchmarks.datasets.readers.batch_latency:read"
 TABLE = {"day": "2024-01-01", "rename": {"some_gpu": "T4"}, "p99_factor": 1.2, "memory_gib": 1.0}
 TRITON = {"day": "2026-11-01", "member": "inception", "accelerator": "T4", "memory_gib": 2.0, "batch_sizes": (4,)}
 VLLM = {"accelerator": "H100-80GB", "memory_gib": 70.0}
@@ -80,7 +81,7 @@ def test_mlperf_logs(tmp_path: Path) -> None:
 
 
 def test_batch_latency_tables_keep_what_is_not_monotone_and_say_so() -> None:
-    found, notes = read("batch-latency", "batch_latency.csv", **TABLE)
+    found, notes = read(PROTEUS, "batch_latency.csv", **TABLE)
     profile = found["tiny", "T4"]
     assert [t.latency_p50_s for t in profile.timings] == [0.002, 0.0025, 0.0024]
     assert profile.timings[0].runs == 1000
@@ -160,7 +161,7 @@ def test_between_batch_sizes_time_never_falls_and_beyond_them_nothing_is_said(ti
         ("timm", "timm_rtx3090.csv", TIMM | {"where": {"torch": "pt240"}}, "--where torch: is not a column"),
         ("timm", "timm_rtx3090.csv", TIMM | {"members": ("vit*",)}, "no usable measurement"),
         ("timm", "perf_analyzer.csv", TIMM, "is not a timm benchmark"),
-        ("batch-latency", "batch_latency.csv", TABLE | {"rename": {}}, "--rename 'some_gpu'=NAME"),
+        (PROTEUS, "batch_latency.csv", TABLE | {"rename": {}}, "--rename 'some_gpu'=NAME"),
         ("perf-analyzer", "perf_analyzer.csv", TRITON | {"batch_sizes": ()}, "pass --batch-size, once per file"),
         ("perf-analyzer", "perf_analyzer.csv", TRITON | {"member": None}, "pass --member"),
         (
@@ -172,7 +173,7 @@ def test_between_batch_sizes_time_never_falls_and_beyond_them_nothing_is_said(ti
         ("mlperf-log", "mlperf_log_summary.txt", LOG, "pass --batch-size, once per file"),
         ("vllm", "vllm_open_loop.json", VLLM, "max_concurrency: is null, so the latency"),
         ("vllm", "litellm.json", VLLM, "is not a result of vllm bench serve"),
-        ("nosuch", "batch_latency.csv", {}, "known: batch-latency, mlperf, mlperf-log"),
+        ("nosuch", "batch_latency.csv", {}, "known: mlperf, mlperf-log"),
     ],
 )
 def test_what_is_missing_is_asked_for(kind: str, name: str, asked: dict, told: str) -> None:
@@ -185,8 +186,8 @@ def test_what_is_missing_is_asked_for(kind: str, name: str, asked: dict, told: s
     [
         ("timm", "timm_rtx3090.csv", TIMM, "6033.87", "0", "infer_samples_per_sec: must be > 0, got 0"),
         ("timm", "timm_rtx3090.csv", TIMM, "6033.87", "-6033.87", "infer_samples_per_sec: must be > 0, got -6033.87"),
-        ("batch-latency", "batch_latency.csv", TABLE, "1,2.0", "1,0", "50th_pct: must be > 0, got 0"),
-        ("batch-latency", "batch_latency.csv", TABLE, "0,2,2.5", "0,1,2.5", "has 2 timings of tiny on T4 at batch 1"),
+        (PROTEUS, "batch_latency.csv", TABLE, "1,2.0", "1,0", "50th_pct: must be > 0, got 0"),
+        (PROTEUS, "batch_latency.csv", TABLE, "0,2,2.5", "0,1,2.5", "has 2 timings of tiny on T4 at batch 1"),
         ("perf-analyzer", "perf_analyzer.csv", TRITON, "1,69.2", "1,0", "Inferences/Second: must be > 0"),
         ("perf-analyzer", "perf_analyzer.csv", TRITON, "1,69.2", "5,69.2", "has no row at concurrency 1"),
         (
@@ -226,7 +227,7 @@ def test_vllm_runs_that_say_too_little(changes: dict, told: str, tmp_path: Path)
 SAMPLE_OF = {
     "timm": ("timm_rtx3090.csv", TIMM),
     "mlperf-log": ("mlperf_log_summary.txt", LOG | {"batch_sizes": (8,), "devices": 1}),
-    "batch-latency": ("batch_latency.csv", TABLE),
+    PROTEUS: ("batch_latency.csv", TABLE),
     "perf-analyzer": ("perf_analyzer.csv", TRITON),
     "vllm": ("vllm_open_loop.json", VLLM),
 }
@@ -331,7 +332,7 @@ def test_the_batch_latency_table_reports_every_fall() -> None:
         memory_gib=4,
         pick="median",
     )
-    found, notes = import_profiles("batch-latency", [DATA / "throughput_proteus/aggregate_profiled.csv"], asked)
+    found, notes = import_profiles(PROTEUS, [DATA / "throughput_proteus/aggregate_profiled.csv"], asked)
     assert len(found.profiles) > 80
     falls = [p for p in found.profiles if np.any(np.diff([t.latency_p50_s for t in p.timings]) < 0)]
     told = "\n".join(notes)
@@ -356,7 +357,7 @@ def test_import_profiles_from_the_command_line(tmp_path: Path, capsys: pytest.Ca
     assert "must be KEY=VALUE" in capsys.readouterr().err
     table = str(SAMPLES / "batch_latency.csv")
     asked = ["--rename", "some_gpu=T4", "--date", "2024-01-01", "--p99-factor", "1.2", "--memory-gib", "1"]
-    assert run(["import", "profiles", "batch-latency", table, *asked, "-o", str(out)]) == 0
+    assert run(["import", "profiles", PROTEUS, table, *asked, "-o", str(out)]) == 0
     assert "note: tiny on T4: latency_p50_s falls" in capsys.readouterr().err
     report = str(SAMPLES / "perf_analyzer.csv")
     asked = ["--member", "m", "--accelerator", "T4", "--date", "2026-11-01", "--memory-gib", "1", "--batch-size", "2"]

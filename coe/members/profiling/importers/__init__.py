@@ -14,7 +14,7 @@ from coe.cost.sources import shown
 from coe.cost.sources.table import finite, rows
 from coe.errors import InvalidInput, Problem
 from coe.io.storage import files
-from coe.members.profiling.importers import batch_latency, mlperf, mlperf_log, perf_analyzer, timm, vllm
+from coe.members.profiling.importers import mlperf, mlperf_log, perf_analyzer, timm, vllm
 from coe.members.profiling.importers.options import TYPES, ProfileOptions, ProfileReading, profiles_of
 from coe.members.profiling.roofline import MeasuredBatch, WorkPerItem, estimate, fit, peak_of
 from coe.types import Profile, Profiles
@@ -39,7 +39,6 @@ READERS: dict[str, Reader] = {
     "timm": timm.read,
     "mlperf": mlperf.read,
     "mlperf-log": mlperf_log.read,
-    "batch-latency": batch_latency.read,
     "perf-analyzer": perf_analyzer.read,
     "vllm": vllm.read,
     "yaml": read_yaml,

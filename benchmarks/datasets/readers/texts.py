@@ -15,10 +15,11 @@ from pathlib import Path
 import numpy as np
 from numpy.typing import NDArray
 
+from benchmarks.datasets.readers.columns import column_of
 from coe.errors import InvalidInput, Problem
 from coe.io.data.dataset import content_hashes
-from coe.members.recorded.columns import column_of
-from coe.members.recorded.common import (
+from coe.members.recorded.extract import extraction
+from coe.members.recorded.importing import (
     PredictionOptions,
     Recorded,
     drawn_splits,
@@ -27,7 +28,6 @@ from coe.members.recorded.common import (
     member_names,
     rows_of,
 )
-from coe.members.recorded.extract import extraction
 from coe.types import ABSTAINED, MISSING_VOTE, Costs, TokenPrice
 from coe.types.tables import PredictionTable
 

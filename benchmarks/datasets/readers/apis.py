@@ -13,9 +13,9 @@ from pathlib import Path
 
 import numpy as np
 
+from benchmarks.datasets.readers.columns import column_of
 from coe.errors import InvalidInput, Problem
-from coe.members.recorded.columns import column_of
-from coe.members.recorded.common import (
+from coe.members.recorded.importing import (
     PredictionOptions,
     Recorded,
     arrays_of,
