@@ -13,15 +13,15 @@ from time import perf_counter
 import numpy as np
 
 from coe.io.web.http_client import HttpConnectionPool
-from coe.io.web.load import IDLE_S, Load, Tally, run_load, send_request
+from coe.io.web.load import IDLE_S, Load, Post, Tally, run_load, send_request
 
 
-def closed_loop(url: str, requests: Iterable[bytes], clients: int, seconds: float) -> Load:
+def closed_loop(url: str, requests: Iterable[Post], clients: int, seconds: float) -> Load:
     """Let `clients` clients send requests for `seconds`."""
     return run_load(lambda: _run_clients(HttpConnectionPool(url, IDLE_S), iter(requests), clients, seconds))
 
 
-async def _run_clients(pool: HttpConnectionPool, requests: Iterator[bytes], clients: int, seconds: float) -> Load:
+async def _run_clients(pool: HttpConnectionPool, requests: Iterator[Post], clients: int, seconds: float) -> Load:
     tally = Tally()
     start_s = perf_counter()
 
@@ -31,6 +31,6 @@ async def _run_clients(pool: HttpConnectionPool, requests: Iterator[bytes], clie
             tally.add(status, perf_counter() - sent_s)
 
     await asyncio.gather(*(run_client() for _ in range(clients)))
-    pool.close()
+    await pool.close()
 
     return tally.load(perf_counter() - start_s, np.empty(0))

@@ -25,7 +25,7 @@ import tempfile
 import time
 from collections.abc import Iterator, Mapping
 from contextlib import ExitStack, contextmanager, suppress
-from dataclasses import dataclass
+from dataclasses import dataclass, field
 from itertools import repeat
 from pathlib import Path
 from typing import Any
@@ -35,7 +35,7 @@ import yaml
 
 from benchmarks.closed_loop import closed_loop
 from coe.io.web.http_client import HttpConnectionPool
-from coe.io.web.load import request_bytes
+from coe.io.web.load import Post
 from coe.serving.cluster.local_cluster import free_port
 
 CLIENTS = (1, 32, 128)
@@ -63,13 +63,13 @@ class Target:
     process: subprocess.Popen[bytes]
     key: str
     asked: Mapping[str, Any]
-    headers: str = ""
-    """Further ones of each request, a line each."""
+    headers: Mapping[str, str] = field(default_factory=dict)
+    """Further ones of each request."""
 
-    def request(self, **changes: Any) -> bytes:
-        """As it goes over the wire."""
+    def request(self, **changes: Any) -> Post:
+        """Return the request, with other values for some fields."""
         body = json.dumps({**self.asked, **changes}).encode()
-        return request_bytes("/v1/chat/completions", body, extra=f"Authorization: Bearer {self.key}\r\n{self.headers}")
+        return Post("/v1/chat/completions", body, headers={"Authorization": f"Bearer {self.key}", **self.headers})
 
 
 def speed(args: argparse.Namespace) -> list[Row]:
@@ -187,7 +187,7 @@ def _portkey(stack: ExitStack, folder: Path, at: str) -> Target:
     port = free_port()
     program = folder / "node_modules/@portkey-ai/gateway/build/start-server.js"
     process = stack.enter_context(running(["node", str(program), f"--port={port}", "--headless"], port))
-    headers = f"x-portkey-provider: openai\r\nx-portkey-custom-host: {at}\r\n"
+    headers = {"x-portkey-provider": "openai", "x-portkey-custom-host": at}
     return Target("Portkey's gateway, forwarded", port, process, "x", PROSE, headers)
 
 
@@ -216,18 +216,18 @@ async def _first_token_ms(target: Target) -> float:
     """Median time from the request to the first piece of a stream, one after the other. NaN where there are no streams."""
     pool, took = HttpConnectionPool(f"http://127.0.0.1:{target.port}"), []
     headers = [(b"content-type", b"application/json"), (b"authorization", f"Bearer {target.key}".encode())]
-    headers += [tuple(line.encode().split(b": ", 1)) for line in target.headers.splitlines()]
+    headers += [(name.encode(), value.encode()) for name, value in target.headers.items()]
     body = json.dumps({**PROSE, "stream": True}).encode()
     for _ in range(STREAMS):
         began_s = time.perf_counter()
         response = await pool.request(b"POST", b"/v1/chat/completions", headers, body, timeout_s=60)
         if response.status != 200:
-            pool.close()
+            await pool.close()
             return math.nan
         await response.next_chunk()
         took.append(1000 * (time.perf_counter() - began_s))
         await response.read()
-    pool.close()
+    await pool.close()
     return statistics.median(took)
 
 

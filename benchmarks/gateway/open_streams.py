@@ -14,7 +14,6 @@ import sys
 import uvloop
 
 from benchmarks.gateway.replay_provider import FIRST
-from coe.io.web.load import request_bytes
 from coe.io.web.open_files import allow_open_files
 
 IP_BIND_ADDRESS_NO_PORT = 24
@@ -43,7 +42,9 @@ async def serve(port: int) -> None:
 async def ask(port: int, number: int, streams: int) -> None:
     """Open streams of the model `route-NUMBER`, from a loopback address of that number: each has only so many ports."""
     asked = {"model": f"route-{number}", "stream": True, "messages": [{"role": "user", "content": "The sea. " * 100}]}
-    request = request_bytes("/v1/chat/completions", json.dumps(asked).encode())
+    body = json.dumps(asked).encode()
+    head = b"POST /v1/chat/completions HTTP/1.1\r\nHost: localhost\r\nContent-Type: application/json\r\n"
+    request = b"%bContent-Length: %d\r\n\r\n%b" % (head, len(body), body)
     kept, left = dict[asyncio.StreamWriter, asyncio.Task[bytes]](), iter(range(streams))
 
     async def one_after_the_other() -> None:

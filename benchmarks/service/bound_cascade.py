@@ -26,7 +26,7 @@ from ray.serve.handle import DeploymentHandle
 
 from benchmarks.closed_loop import closed_loop
 from benchmarks.figures import publish
-from coe.io.web.load import request_bytes
+from coe.io.web.load import Post
 from coe.serving.cluster.connection import start_here
 from coe.serving.cluster.local_cluster import free_port
 
@@ -94,7 +94,7 @@ def measure(url: str, images: np.ndarray, clients: int, seconds: float, rounds: 
     """Return both throughputs for one number of clients."""
     per_s = defaultdict(list)
     for name in ["coe", "by-hand"] * rounds:
-        requests = [request_bytes(f"/{name}/digit", json.dumps(image).encode()) for image in images.tolist()]
+        requests = [Post(f"/{name}/digit", json.dumps(image).encode()) for image in images.tolist()]
         per_s[name].append(closed_loop(url, cycle(requests), clients, seconds).per_s)
 
     ours, theirs = mean(per_s["coe"]), mean(per_s["by-hand"])

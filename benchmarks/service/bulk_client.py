@@ -35,7 +35,7 @@ from PIL import Image
 
 import coe
 from benchmarks.figures import publish
-from coe.io.web.load import open_loop, request_bytes
+from coe.io.web.load import Post, open_loop
 
 SLO_S = 1.0
 PLANNED_PER_S = 40
@@ -153,7 +153,7 @@ def send_singles(url: str, kind: str, seconds: float) -> np.ndarray:
     """Return the small client's latencies. That of a failed query or a degraded answer is infinite."""
     rate_per_s = PLANNED_PER_S / 2
     due_s = np.cumsum(np.random.default_rng(0).exponential(1 / rate_per_s, int(rate_per_s * seconds)))
-    requests = [request_bytes("/predict", request_body([make_item(kind, number)])) for number in range(100)]
+    requests = [Post("/predict", request_body([make_item(kind, number)])) for number in range(100)]
     latencies_s = np.full(len(due_s), math.inf)
 
     def record(number: int, status: int, body: bytes, latency_s: float) -> None:

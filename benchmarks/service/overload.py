@@ -22,7 +22,7 @@ import numpy as np
 
 from benchmarks.figures import publish
 from benchmarks.service.serving import NUMBERS, PAYLOAD, URL, plan_of, requests_of, running
-from coe.io.web.load import open_loop
+from coe.io.web.load import Post, open_loop
 from coe.serving.cluster.labels import SERVE_ENV
 
 SECONDS_PER_ITEM = 0.01
@@ -68,7 +68,7 @@ def _measured(seconds: float) -> list[dict[str, Any]]:
         return [_row(times, requests, seconds) for times in TIMES]
 
 
-def _row(times: float, requests: list[bytes], seconds: float) -> dict[str, Any]:
+def _row(times: float, requests: list[Post], seconds: float) -> dict[str, Any]:
     rate = times * CAPACITY_PER_S
     due = np.cumsum(np.random.default_rng(0).exponential(1 / rate, int(rate * seconds)))
     seen: list[tuple[int, float]] = []

@@ -21,7 +21,7 @@ from benchmarks.figures import publish
 from benchmarks.service import serving
 from benchmarks.service.router_time import RouterSetup, in_turns, started
 from coe.cost.capacity import PROXY_QUERY_S, RouterTime
-from coe.io.web.load import request_bytes
+from coe.io.web.load import Post
 from coe.types import Plan
 
 CLIENTS = 8
@@ -52,7 +52,7 @@ class PayloadSetup(RouterSetup):
             pool = pool.model_copy(update={"input_dtype": "picture", "input_shape": (1,)})
         return plan.model_copy(update={"cascade": cascade, "placements": placements, "pool": pool})
 
-    def requests(self) -> list[bytes]:
+    def requests(self) -> list[Post]:
         """Return the requests that the clients send in turn."""
         if self.encoding == "numbers":
             return serving.requests_of(self.body)
@@ -61,10 +61,10 @@ class PayloadSetup(RouterSetup):
         file = io.BytesIO()
         Image.fromarray(pixels).save(file, "JPEG")
         if self.encoding == "file":
-            return [request_bytes("/predict", file.getvalue(), "image/jpeg")]
+            return [Post("/predict", file.getvalue(), "image/jpeg")]
 
         item = {"input": base64.b64encode(file.getvalue()).decode()}
-        return [request_bytes("/predict", json.dumps({"items": [item]}).encode())]
+        return [Post("/predict", json.dumps({"items": [item]}).encode())]
 
 
 SETUPS = (
@@ -82,7 +82,7 @@ def measure(setup: PayloadSetup, turns: int, seconds: float) -> dict[str, object
     with started(setup) as run_turn:
         (turn,) = in_turns([run_turn], turns, seconds, CLIENTS)
 
-    request_mb = len(setup.requests()[0]) / 1e6
+    request_mb = len(setup.requests()[0].body) / 1e6
     router_s = turn.router_s - RouterTime.of(None).busy(1, turn.calls)
     return {
         "request": setup.encoding,

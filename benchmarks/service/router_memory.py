@@ -25,7 +25,7 @@ from benchmarks.figures import publish
 from benchmarks.service import serving
 from benchmarks.service.serving_apps import MAX_PER_BATCH, first_tier
 from coe.io.web.clock import now_s
-from coe.io.web.load import request_bytes
+from coe.io.web.load import Post
 from coe.router.audits import AuditSampler
 from coe.router.balancing import ROUTER
 from coe.router.queries import MemberReply
@@ -99,7 +99,7 @@ def measure(queries: int, items: int) -> Iterator[dict[str, float]]:
 
     inputs = np.random.default_rng(0).random((1000, items, FEATURES)).round(4).tolist()
     bodies = [json.dumps({"items": [{"input": row} for row in rows]}) for rows in inputs]
-    requests = cycle(request_bytes(f"/{APPLICATION}/predict", body.encode()) for body in bodies)
+    requests = cycle(Post(f"/{APPLICATION}/predict", body.encode()) for body in bodies)
 
     answered = 0
     for share in CHECKPOINTS:

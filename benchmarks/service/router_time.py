@@ -47,7 +47,7 @@ from benchmarks.closed_loop import closed_loop
 from benchmarks.figures import publish
 from benchmarks.service import serving
 from benchmarks.service.serving_apps import MAX_PER_BATCH, first_tier
-from coe.io.web.load import open_loop
+from coe.io.web.load import Post, open_loop
 from coe.io.web.web_server import ALLOCATIONS
 from coe.members.profiling.stopwatch import core_speed
 from coe.placement.simulator.arrivals import poisson, stream
@@ -140,7 +140,7 @@ class RouterSetup:
         plan = serving.plan_of(serving.NUMBERS[self.body], batch_size=self.batch_size)
         return plan.model_copy(update={"router": plan.router.model_copy(update={"replicas": self.routers})})
 
-    def requests(self) -> list[bytes]:
+    def requests(self) -> list[Post]:
         """Return the requests that the clients send in turn."""
         return serving.requests_of(self.body)
 

@@ -41,7 +41,7 @@ import numpy as np
 from benchmarks.closed_loop import closed_loop
 from benchmarks.figures import publish
 from benchmarks.service.serving_apps import CLASSES, ESCALATED, MAX_PER_BATCH
-from coe.io.web.load import Load, open_loop, request_bytes
+from coe.io.web.load import Load, Post, open_loop
 from coe.serving.cluster import local_cluster
 from coe.serving.cluster.connection import connect
 from coe.serving.cluster.labels import SERVE_ENV
@@ -159,7 +159,7 @@ def _tables(serve: Callable[..., Any], clients: list[int], seconds: float) -> li
             plan = plan_of(len(names), batch_size=MAX_PER_BATCH, columns=COLUMNS if name == "records" else ())
             serving.enter_context(serve(partial(_service, plan), name))
             bodies = [json.dumps({"items": [{"input": row}]}).encode() for row in inputs]
-            targets[name] = Target(name, [request_bytes(f"/{name}/predict", body) for body in bodies])
+            targets[name] = Target(name, [Post(f"/{name}/predict", body) for body in bodies])
         return measure_in_turns(targets, "20 columns", clients, seconds)
 
 
@@ -342,23 +342,20 @@ class Target:
     """An application, and requests for it."""
 
     app: str
-    requests: list[bytes]
+    requests: list[Post]
 
 
-def requests_of(body: str, prefix: str = "", *, is_binary: bool = False) -> list[bytes]:
+def requests_of(body: str, prefix: str = "", *, is_binary: bool = False) -> list[Post]:
     """Requests with an item each, as JSON or as binary tensors of the Open Inference Protocol."""
     rows = np.random.default_rng(1).random((64, NUMBERS[body]))
     if not is_binary:
-        return [
-            request_bytes(f"{prefix}/predict", json.dumps({"items": [{"input": row}]}).encode())
-            for row in rows.tolist()
-        ]
+        return [Post(f"{prefix}/predict", json.dumps({"items": [{"input": row}]}).encode()) for row in rows.tolist()]
     tensor = {"name": "input", "datatype": "FP32", "shape": [1, NUMBERS[body]]}
     size = {"parameters": {"binary_data_size": 4 * NUMBERS[body]}}
     head = json.dumps({"inputs": [{**tensor, **size}]}).encode()
-    framing = f"Inference-Header-Content-Length: {len(head)}\r\n"
+    framing = {"Inference-Header-Content-Length": str(len(head))}
     return [
-        request_bytes(f"{prefix}/v2/models/{NAME}/infer", head + row.tobytes(), "application/octet-stream", framing)
+        Post(f"{prefix}/v2/models/{NAME}/infer", head + row.tobytes(), "application/octet-stream", framing)
         for row in rows.astype("<f4")
     ]
 

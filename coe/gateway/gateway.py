@@ -283,7 +283,7 @@ class Gateway:
 
         await receive()
         await self.service.close()
-        self._own_keys.close()
+        await self._own_keys.close()
         await send({"type": "lifespan.shutdown.complete"})
 
 

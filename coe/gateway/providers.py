@@ -83,11 +83,9 @@ class ConnectionPools:
             self._by_origin[origin] = HttpConnectionPool(origin)
         return self._by_origin[origin]
 
-    def close(self) -> None:
+    async def close(self) -> None:
         """Close all connections."""
-        for pool in self._by_origin.values():
-            pool.close()
-        self.servers.close()
+        await asyncio.gather(*(pool.close() for pool in self._by_origin.values()), self.servers.close())
 
 
 class Capability:

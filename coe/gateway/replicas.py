@@ -2,6 +2,7 @@
 
 from __future__ import annotations
 
+import asyncio
 from collections import defaultdict
 from collections.abc import Collection, Iterable, Iterator
 from dataclasses import dataclass
@@ -73,7 +74,7 @@ class OwnServers:
                 replica.placement = self._placements.get((status.model, status.node_type), replica.placement)
                 self._replicas[at] = replica
         for gone in before.values():
-            gone.pool.close()
+            gone.pool.close_soon()
 
     @property
     def in_use(self) -> dict[str, int]:
@@ -97,10 +98,9 @@ class OwnServers:
                 why = ", ".join(others) or "no heartbeat from the others"
                 yield f"{key[0]} has {ready} of {placement.replicas} servers on {key[1]} ({why}). Next: coe doctor"
 
-    def close(self) -> None:
+    async def close(self) -> None:
         """Close all connections."""
-        for replica in self._replicas.values():
-            replica.pool.close()
+        await asyncio.gather(*(replica.pool.close() for replica in self._replicas.values()))
 
 
 def next_of(replicas: Collection[Replica]) -> Replica:

@@ -220,7 +220,7 @@ class GatewayService:
         for bill in self._bills.values():
             bill.close()
         self._has_rent.close()
-        self.pools.close()
+        await self.pools.close()
 
     async def share(self) -> None:
         """Forget what is to be forgotten, store what the routes have learnt, and learn what other gateways have stored."""

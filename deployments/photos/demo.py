@@ -23,7 +23,7 @@ from scipy.stats import binomtest
 import coe
 from coe.cli.console import quiet_solver
 from coe.errors import CoeError, InvalidInput, Problem, Unavailable
-from coe.io.web.load import open_loop, request_bytes
+from coe.io.web.load import Post, open_loop
 from deployments.local_service import URL, measure_cpu_s, require_free_port, running
 from deployments.measuring import log, log_step
 from deployments.photos import sample_images
@@ -137,7 +137,7 @@ def post(photos: Sequence[bytes]) -> list[dict[str, Any]]:
             if not result.get("degraded"):
                 results[number] = result
 
-    requests = [request_bytes("/predict", photo, "image/jpeg") for photo in photos]
+    requests = [Post("/predict", photo, "image/jpeg") for photo in photos]
     due_s = np.cumsum(np.random.default_rng(0).exponential(1 / RATE_PER_S, len(photos)))
     open_loop(URL, requests, due_s, take=record_response)
     return [results[number] for number in sorted(results)]

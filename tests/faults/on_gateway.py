@@ -162,7 +162,7 @@ async def _one_of_two_killed() -> Row:
         (state,) = states_in(folders[1]).values()
         calls = [line for folder in folders for line in ledger(folder) if line[0] == "B"]
         for pool in pools:
-            pool.close()
+            await pool.close()
     in_bill = sum(month.requests for month in state.bill.months.values())
     print(
         f"{FAILOVER_REQUESTS / took_s:.0f} requests per second: {outcomes['answered']} answered, {outcomes['refused']} refused, "

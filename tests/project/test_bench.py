@@ -18,7 +18,7 @@ from coe.deploy.up.bench import _summary
 from coe.deploy.up.load_test import drive
 from coe.errors import Unavailable
 from coe.io.data.dataset import DataSet
-from coe.io.web.load import open_loop, request_bytes
+from coe.io.web.load import Post, open_loop
 from tests.project.stub_service import Handler, stub
 from tests.support import factories
 
@@ -94,7 +94,7 @@ def test_client_overhead_is_close_to_that_of_a_minimal_request() -> None:
 
 
 def test_latency_counts_from_the_scheduled_time_and_client_lag_is_reported() -> None:
-    request = request_bytes("/predict", b'{"items": [{"id": "a"}]}')
+    request = Post("/predict", b'{"items": [{"id": "a"}]}')
     with stub(delay_s=0.03) as service:
         load = open_loop(service.url, repeat(request), np.zeros(5), connections=1)
         run = drive(service.url, DATA, rate_per_s=100.0)
@@ -157,7 +157,7 @@ def test_dropped_connections_count_as_no_response() -> None:
 
     with stub(RequestHandlerClass=Rude) as service:
         due_s = np.arange(20) * 0.01
-        load = open_loop(service.url, repeat(request_bytes("/predict", b'{"items": [{"id": "a"}]}')), due_s)
+        load = open_loop(service.url, repeat(Post("/predict", b'{"items": [{"id": "a"}]}')), due_s)
     assert load.statuses == {200: 10, 0: 10}
 
 

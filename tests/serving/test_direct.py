@@ -19,7 +19,6 @@ import uvloop
 
 from coe.io.storage import files
 from coe.io.web.access import AccessPolicy
-from coe.io.web.load import request_bytes
 from coe.io.web.tokens import token_entry
 from coe.ledger import LedgerReader
 from coe.router.queries import Answers, Overloaded, QueryCost
@@ -35,6 +34,11 @@ from tests.serving.web_case import FakeRouter, Served, item, planned, served
 NOT_PLAIN = "Content-Encoding: identity\r\n"
 LONG_BYTES = 2**18
 """A body of this size arrives in several parts."""
+
+
+def request_bytes(path, body, extra=""):
+    head = f"POST {path} HTTP/1.1\r\nHost: localhost\r\nContent-Type: application/json\r\n{extra}"
+    return f"{head}Content-Length: {len(body)}\r\n\r\n".encode() + body
 
 
 def body(*rows: int) -> bytes:

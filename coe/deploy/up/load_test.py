@@ -21,7 +21,7 @@ import orjson
 
 from coe.errors import Command, Unavailable
 from coe.io.data.dataset import DataSet
-from coe.io.web.load import open_loop, request_bytes
+from coe.io.web.load import Post, open_loop
 from coe.io.web.request_context import TEST_HEADER
 from coe.types import MISSING_VOTE
 from coe.types.records import Bench, BenchAnswer
@@ -164,12 +164,10 @@ def _align_classes(url: str, data: DataSet, token: str | None) -> DataSet:
     return data.in_classes(tuple(plan["pool"]["classes"]))
 
 
-def _requests(url: str, data: DataSet, rows: Sequence[int], token: str | None) -> Iterator[bytes]:
-    """Yield an encoded HTTP request for every row."""
-    parts = urlsplit(url)
-    host = parts.netloc.rpartition("@")[2]  # without credentials
-    auth_header = "" if token is None else f"Authorization: Bearer {token}\r\n"
-    headers = f"{TEST_HEADER}: 1\r\n{auth_header}"
+def _requests(url: str, data: DataSet, rows: Sequence[int], token: str | None) -> Iterator[Post]:
+    """Yield a request for every row."""
+    path = f"{urlsplit(url).path}/predict"
+    headers = {TEST_HEADER: "1"} | ({} if token is None else {"Authorization": f"Bearer {token}"})
 
     for row in rows:
         value = orjson.Fragment(data.x[row, 0]) if data.columns else data.x[row]
@@ -178,7 +176,7 @@ def _requests(url: str, data: DataSet, rows: Sequence[int], token: str | None) -
 
         item = {"id": str(data.items[row]), "input": value}
         body = orjson.dumps({"items": [item]}, default=_to_list, option=orjson.OPT_SERIALIZE_NUMPY)
-        yield request_bytes(f"{parts.path}/predict", body, extra=headers, host=host)
+        yield Post(path, body, headers=headers)
 
 
 def _to_list(array: np.ndarray) -> list[object]:

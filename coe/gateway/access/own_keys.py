@@ -94,9 +94,9 @@ class OwnKeys:
         if reply.is_good and is_chat and self._service.config.access.own_keys:
             self._service.clients.accept(client, model.origins)
 
-    def close(self) -> None:
+    async def close(self) -> None:
         """Close all connections."""
-        self._pools.close()
+        await self._pools.close()
 
     async def check(self, client: Client) -> None:
         """Raise `Refused` for a key that the first route's provider refuses."""

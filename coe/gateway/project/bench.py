@@ -13,7 +13,7 @@ from coe.errors import Command, InvalidInput, Problem, Unavailable
 from coe.gateway.project.log_files import entries
 from coe.gateway.routes.logs import read_log
 from coe.io.llm.bodies import object_in
-from coe.io.web.load import open_loop, request_bytes
+from coe.io.web.load import Post, open_loop
 from coe.placement.simulator.arrivals import poisson, stream
 from coe.project.folder import ProjectFolder
 from coe.project.load.curve import project_load
@@ -53,9 +53,9 @@ def bench_routes(
     requests = map(made_up, range(len(due_s))) if log is None else (c.request for c in read_log(entries([log])))
     route, at = next(iter(project.file.routes)), urlsplit(url)
     path = f"{at.path.rstrip('/').removesuffix('/v1')}/v1/chat/completions"
-    headers = (f"x-coe-team: {TEAM}\r\n" if log is None else "") + (
-        f"Authorization: Bearer {token}\r\n" if token else ""
-    )
+    headers = {"x-coe-team": TEAM} if log is None else {}
+    if token:
+        headers["Authorization"] = f"Bearer {token}"
     bodies = [
         orjson.dumps({k: v for k, v in each.items() if k not in _NOT_SENT} | {"model": route}) for each in requests
     ]
@@ -69,7 +69,7 @@ def bench_routes(
         else:
             errors[f"HTTP {status} {body[:200].decode(errors='replace')}" if status else "no response"] += 1
 
-    sent = (request_bytes(path, body, extra=headers, host=at.netloc) for body in bodies)
+    sent = (Post(path, body, headers=headers) for body in bodies)
     run = open_loop(url, sent, due_s, take=take, timeout_s=TIMEOUT_S)
     failed = [f"{count:,} failed: {error}" for error, count in errors.most_common(3)]
     if not tiers:

@@ -137,11 +137,7 @@ def _asking(route: Route, config: GatewayConfig) -> Iterator[tuple[asyncio.Runne
     keys = {name: key_of(model, f"models.{name}") for name, model in models.items() if name != route.expensive}
     with asyncio.Runner() as runner:
         yield runner, {name: Provider(name, models[name], key, pools, billing) for name, key in keys.items()}
-        runner.run(_closed(pools))
-
-
-async def _closed(pools: ConnectionPools) -> None:
-    pools.close()
+        runner.run(pools.close())
 
 
 async def _replies(

@@ -10,9 +10,9 @@ from __future__ import annotations
 import asyncio
 import gc
 from collections import Counter
-from collections.abc import Callable, Coroutine, Iterable, Iterator
+from collections.abc import Callable, Coroutine, Iterable, Iterator, Mapping
 from contextlib import contextmanager, suppress
-from dataclasses import dataclass
+from dataclasses import dataclass, field
 from time import perf_counter
 from typing import Any
 
@@ -54,17 +54,19 @@ class Load:
         return float(np.quantile(self.late_s, 0.99)) if len(self.late_s) else 0.0
 
 
-def request_bytes(
-    path: str, body: bytes, content_type: str = "application/json", extra: str = "", host: str = "localhost"
-) -> bytes:
-    """A POST request as bytes.   extra: more header lines, each with its line end."""
-    head = f"POST {path} HTTP/1.1\r\nHost: {host}\r\nContent-Type: {content_type}\r\n{extra}"
-    return f"{head}Content-Length: {len(body)}\r\n\r\n".encode() + body
+@dataclass(frozen=True)
+class Post:
+    """A POST request."""
+
+    path: str
+    body: bytes
+    content_type: str = "application/json"
+    headers: Mapping[str, str] = field(default_factory=dict)
 
 
 def open_loop(
     url: str,
-    requests: Iterable[bytes],
+    requests: Iterable[Post],
     due_s: FloatArray,
     *,
     connections: int = CONNECTIONS,
@@ -83,7 +85,7 @@ def open_loop(
 
 async def _open_loop(
     pool: HttpConnectionPool,
-    requests: Iterator[bytes],
+    requests: Iterator[Post],
     due_s: FloatArray,
     connections: int,
     take: Take | None,
@@ -94,7 +96,7 @@ async def _open_loop(
     under_way: set[asyncio.Task[None]] = set()
     begun_s = perf_counter()
 
-    async def one(number: int, request: bytes) -> None:
+    async def one(number: int, request: Post) -> None:
         async with slots:
             late_s[number] = perf_counter() - begun_s - due_s[number]
             status, body = await send_request(pool, request, timeout_s)
@@ -111,7 +113,7 @@ async def _open_loop(
         under_way.add(task)
         task.add_done_callback(under_way.discard)
     await asyncio.gather(*under_way)
-    pool.close()
+    await pool.close()
     return tally.load(perf_counter() - begun_s, late_s)
 
 
@@ -133,10 +135,14 @@ class Tally:
         return Load(self._statuses[200] / seconds, np.array(self._latency_s), dict(self._statuses), late_s)
 
 
-async def send_request(pool: HttpConnectionPool, request: bytes, timeout_s: float | None = None) -> tuple[int, bytes]:
+async def send_request(pool: HttpConnectionPool, request: Post, timeout_s: float | None = None) -> tuple[int, bytes]:
     """Status and body of the response; status 0 where none comes."""
+    named = {"content-type": request.content_type, **request.headers}
+    headers = [(name.encode(), value.encode()) for name, value in named.items()]
     try:
-        response = await pool.send(request, timeout_s=timeout_s or TIMEOUT_S)
+        response = await pool.request(
+            b"POST", request.path.encode(), headers, request.body, timeout_s=timeout_s or TIMEOUT_S
+        )
         return response.status, await response.read()
     except ConnectionLost:
         return 0, b""

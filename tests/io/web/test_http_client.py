@@ -6,6 +6,7 @@ import asyncio
 import base64
 import ssl
 from collections.abc import AsyncIterator
+from contextlib import suppress
 from datetime import UTC, datetime, timedelta
 from pathlib import Path
 
@@ -14,8 +15,7 @@ from cryptography import x509
 from cryptography.hazmat.primitives import hashes, serialization
 from cryptography.hazmat.primitives.asymmetric import ec
 
-from coe.io.web.http_client import ConnectionLost, HttpConnectionPool
-from coe.io.web.http_tunnel import proxy_of
+from coe.io.web.http_client import ConnectionLost, HttpConnectionPool, TimedOut, proxy_of
 
 
 @pytest.mark.parametrize("length", [(), ((b"content-length", b"200000"),)], ids=["chunked", "of a known length"])
@@ -40,7 +40,7 @@ def test_connection_is_not_reused_after_a_partial_upload(length: tuple[tuple[byt
         upload = await pool.request(b"POST", b"/v1/files", length, half_a_file(), timeout_s=60)
         await upload.read()
         other = await pool.request(b"GET", b"/v1/models", (), timeout_s=60)
-        pool.close()
+        await pool.close()
         server.close()
         return [upload.status, other.status]
 
@@ -99,7 +99,7 @@ def test_https_uses_the_configured_proxy(user: str, tmp_path: Path, monkeypatch:
         monkeypatch.setenv("HTTPS_PROXY", f"http://{user}127.0.0.1:{proxy.sockets[0].getsockname()[1]}")
         pool = HttpConnectionPool(f"https://{NAME}")
         text = await (await pool.request(b"GET", b"/v1/models", (), timeout_s=5)).read()
-        pool.close()
+        await pool.close()
         monkeypatch.setenv("NO_PROXY", NAME)
         assert proxy_of(NAME) is None
         proxy.close()
@@ -132,3 +132,64 @@ def test_proxy_rejection_reports_its_reason(monkeypatch: pytest.MonkeyPatch) -> 
         ConnectionLost, match=r"the proxy 127.0.0.1 rejected the connection: 407 Proxy Authentication Required"
     ):
         asyncio.run(ask())
+
+
+def exchange(reply, *, closes=False, body=b"{}", times=1):
+    """Return the heads that a server got, and the chunks and errors that its client saw."""
+    heads, seen = [], []
+
+    async def answer(reader, writer):
+        with suppress(asyncio.IncompleteReadError):
+            while True:
+                heads.append(await reader.readuntil(b"\r\n\r\n"))
+                writer.write(reply)
+                if closes:
+                    break
+                if not reply:
+                    await asyncio.sleep(60)
+        writer.close()
+
+    async def ask():
+        server = await asyncio.start_server(answer, "127.0.0.1", 0)
+        pool = HttpConnectionPool(f"http://127.0.0.1:{server.sockets[0].getsockname()[1]}")
+        for _ in range(times):
+            try:
+                async for chunk in await pool.request(b"POST", b"/a%2Fb/../c?d=%20", (), body, timeout_s=0.3):
+                    seen.append(chunk)
+            except ConnectionLost as error:
+                seen.append(error)
+        await pool.close()
+        server.close()
+
+    asyncio.run(ask())
+    return heads, seen
+
+
+def test_nothing_of_the_operator_or_of_another_client_is_added_to_a_request(tmp_path, monkeypatch):
+    (tmp_path / "netrc").write_text("machine 127.0.0.1 login me password secret\n")
+    monkeypatch.setenv("NETRC", str(tmp_path / "netrc"))
+    reply = b"HTTP/1.1 307 Moved\r\nlocation: /other\r\nset-cookie: a=b\r\ncontent-length: 2\r\n\r\nhi"
+
+    heads, seen = exchange(reply, body=b"", times=2)
+
+    assert seen == [b"hi", b"hi"]
+    for head in heads:
+        line, *headers = head.lower().strip().split(b"\r\n")
+        assert line == b"post /a%2fb/../c?d=%20 http/1.1"
+        assert {header.split(b":")[0] for header in headers} == {b"host", b"accept-encoding", b"content-length"}
+
+
+@pytest.mark.parametrize("reply", [b"", b"not HTTP\r\n\r\n", b"HTTP/1.1 200 OK\r\ncontent-length: 9\r\n\r\nhi"])
+def test_a_broken_reply_is_an_error_that_may_be_billed_and_is_not_repeated(reply):
+    heads, seen = exchange(reply, closes=True)
+
+    assert len(heads) == 1
+    assert type(seen[-1]) is ConnectionLost
+    assert seen[-1].may_have_arrived
+
+
+def test_a_silent_server_times_out():
+    _, (error,) = exchange(b"")
+
+    assert isinstance(error, TimedOut)
+    assert error.may_have_arrived

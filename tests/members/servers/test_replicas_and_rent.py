@@ -89,7 +89,7 @@ def test_a_request_on_a_lost_machine_waits_for_the_next_server(played: Any, tmp_
         (replica,) = servers.usable("m", None, 0)
         hang.touch()
         asking = asyncio.create_task(ask(gateway))
-        while not replica.pool._open:
+        while not replica.in_flight:
             await asyncio.sleep(0.01)
         servers.update([], plan(here=1))
         while replica.in_flight:
