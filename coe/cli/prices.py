@@ -21,6 +21,7 @@ from coe.cli.console import place, say, settings, today, wrote
 from coe.cli.import_options import Day, Many, Skip, Source, notify, our_names
 from coe.errors import InvalidInput, Problem, Unavailable
 from coe.io.storage import files
+from coe.io.storage.user_folders import data_path
 from coe.types import ApiPrice, Offer, Prices
 from coe.types.hardware import age_days
 
@@ -37,8 +38,7 @@ def prices(
         str | None,
         typer.Argument(
             metavar="KIND",
-            help="latest; or skypilot, gpuhunt, cloud-vm, fullstack, fullstack-serverless, litellm, llm-csv, owned, "
-            "yaml, package.module:reader",
+            help="latest; or skypilot, gpuhunt, litellm, owned, yaml, package.module:reader",
         ),
     ] = None,
     paths: Annotated[list[Path] | None, typer.Argument(metavar="FILE", help="Input files, plain or .gz.")] = None,
@@ -153,7 +153,7 @@ def _apply(imported: Prices) -> None:
         raise InvalidInput(Problem("--apply", rule, remedy=remedy))
 
     merged = newest_prices(price_list(), Prices(offers=tuple(repriced)))
-    path = files.of_user(OWN_PRICES)
+    path = data_path(OWN_PRICES)
     path.parent.mkdir(parents=True, exist_ok=True)
     files.write_text(path, as_json(merged))
 
@@ -252,7 +252,7 @@ def _renew(paths: list[Path], out: Path | None, day: str, additions: Sequence[Pr
     from coe.cost.machines import OWN_PRICES, price_list
     from coe.cost.sources.latest import LISTS, as_json, renewed
 
-    found, place = price_list(), out or files.of_user(OWN_PRICES)
+    found, place = price_list(), out or data_path(OWN_PRICES)
     named = {path.name: path for path in paths}
     known_files = [*(each.file for each in LISTS), *([SKYPILOT_FILE] if len(additions) == 1 else [])]
     if unknown := set(named) - set(known_files):

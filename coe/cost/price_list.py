@@ -10,6 +10,7 @@ import yaml
 
 from coe.cost import instance_types
 from coe.io.storage import files
+from coe.io.storage.user_folders import NoHome, data_path
 from coe.types import Fleet, Offer, Prices
 
 PRICE_LIST = Path(__file__).with_name("prices.json")
@@ -23,7 +24,10 @@ _GCP_MAX_GBIT = 16.0
 @cache
 def price_list() -> Prices:
     """Return the bundled prices, updated with the newer ones that this user has fetched."""
-    own = files.of_user(OWN_PRICES)
+    try:
+        own = data_path(OWN_PRICES)
+    except NoHome:
+        return shipped_prices()
     return newest_prices(shipped_prices(), files.read_prices(own)) if own.exists() else shipped_prices()
 
 

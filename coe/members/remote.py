@@ -8,20 +8,19 @@ plan (`coe.members.code.check_unchanged`), so that a file that was replaced is r
 
 from __future__ import annotations
 
-import fcntl
 import hashlib
 import os
 import re
 import shutil
 import tempfile
-from collections.abc import Iterator
-from contextlib import contextmanager
 from pathlib import Path
 from typing import IO, Any
 from urllib.parse import unquote, urlparse
 
+from filelock import BaseFileLock, FileLock
+
 from coe.errors import InvalidInput, Problem, Unavailable
-from coe.io.storage.files import user_folder
+from coe.io.storage.user_folders import cache_path
 
 SCHEMES = ("file", "http", "https", "s3", "gs", "hf")
 _URI = re.compile(r"([a-z][a-z0-9+.-]*)://", re.IGNORECASE)
@@ -75,21 +74,12 @@ def forget(uri: str) -> bool:
 def _place(uri: str) -> Path:
     """The path for the copy of a URI: in a folder of its own, with the original name, since its ending tells the kind of file."""
     name = Path(unquote(urlparse(uri).path)).name or "weights"
-    return cache_folder("weights") / hashlib.sha256(uri.encode()).hexdigest()[:20] / name
+    return cache_path("weights") / hashlib.sha256(uri.encode()).hexdigest()[:20] / name
 
 
-def cache_folder(kind: str) -> Path:
-    """The folder in which this machine keeps files that can be fetched or made again."""
-    return user_folder("XDG_CACHE_HOME", ".cache") / "coe" / kind
-
-
-@contextmanager
-def locked(place: Path) -> Iterator[None]:
-    """A lock for one process at a time: replicas that start together need one download."""
-    place.parent.mkdir(parents=True, exist_ok=True)
-    with open(place.parent / ".lock", "w") as lock:
-        fcntl.flock(lock, fcntl.LOCK_EX)
-        yield
+def locked(place: Path) -> BaseFileLock:
+    """Return the lock of a cached file, so that replicas that start together need one download."""
+    return FileLock(place.parent / ".lock")
 
 
 def _download(uri: str, place: Path) -> None:

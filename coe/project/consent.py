@@ -22,6 +22,7 @@ from urllib.parse import urlsplit
 from coe.cost.hosted import ADDRESSES
 from coe.errors import InvalidInput
 from coe.io.storage import files
+from coe.io.storage.user_folders import NoHome, config_path
 from coe.members.pickles import pickled_files
 from coe.members.remote import is_uri, resolved
 from coe.members.servers.command import files_fingerprint
@@ -210,17 +211,16 @@ def _ownership(folder: Path) -> str:
 
 
 def _place(text: str) -> Path:
-    configuration = Path(os.environ.get("XDG_CONFIG_HOME") or Path.home() / ".config")
-    return configuration / "coe" / "agreed" / hashlib.sha256(text.encode()).hexdigest()[:32]
+    return config_path("agreed") / hashlib.sha256(text.encode()).hexdigest()[:32]
 
 
 def _is_agreed(text: str) -> bool:
-    with suppress(OSError, RuntimeError):  # a user without a home, as in some containers
+    with suppress(OSError, NoHome):
         return _place(text).is_file()
     return False
 
 
 def _remember(text: str) -> None:
-    with suppress(OSError, RuntimeError):
+    with suppress(OSError, NoHome):
         _place(text).parent.mkdir(parents=True, exist_ok=True)
         files.write_text(_place(text), text + "\n")

@@ -20,6 +20,7 @@ from pathlib import Path, PurePosixPath
 from typing import Any
 
 import pyarrow as arrow
+from filelock import FileLock, Timeout
 from pyarrow import csv, fs, parquet
 
 from coe.errors import InvalidInput, Problem, Unavailable
@@ -138,10 +139,10 @@ class ResultFile:
     def lock(self, folder: Path) -> Iterator[None]:
         """Hold a lock on the result in this folder, or raise `Unavailable` if another job holds it."""
         name = hashlib.sha256(os.fsencode(self._root)).hexdigest()[:16]
-        with (private_folder(folder) / name).open("w") as file:
+        with ExitStack() as stack:
             try:
-                fcntl.flock(file, fcntl.LOCK_EX | fcntl.LOCK_NB)
-            except BlockingIOError:
+                stack.enter_context(FileLock(private_folder(folder) / name, blocking=False))
+            except Timeout:
                 raise Unavailable(f"{self.name} is the output of a running job; name another place") from None
             yield
 

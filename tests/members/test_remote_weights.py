@@ -3,7 +3,6 @@
 from __future__ import annotations
 
 import os
-import tempfile
 import threading
 from collections.abc import Iterator
 from functools import partial
@@ -80,23 +79,11 @@ def test_a_path_that_every_machine_has_is_read_where_it_lies(tmp_path: Path) -> 
     assert fetched(path.as_uri()) == path
 
 
-def test_a_user_without_a_home_keeps_copies_where_nobody_else_writes(
-    server: tuple[str, Path, list[str]], tmp_path: Path, monkeypatch: pytest.MonkeyPatch
-) -> None:
-    """Such as uid 12345 of a container: `~` then leads nowhere."""
-    address, folder, asked = server
-    url = f"{address}/trees.onnx"
-    (folder / "trees.onnx").write_bytes(b"trees")
+def test_a_user_without_a_home_is_told_where_to_keep_copies(server, monkeypatch):
+    address, _, _ = server
     monkeypatch.delenv("XDG_CACHE_HOME")
-    monkeypatch.setenv("HOME", "~")
-    monkeypatch.setattr(tempfile, "tempdir", str(tmp_path / "tmp"))
-    (tmp_path / "tmp").mkdir()
-    assert fetched(url).is_relative_to(tmp_path / "tmp")
-    assert fetched(url).is_file()
-    assert len(asked) == 1
-    (own,) = (tmp_path / "tmp").iterdir()
-    assert own.stat().st_mode & 0o077 == 0
-    another = os.getuid() + 1
-    monkeypatch.setattr(os, "getuid", lambda: another)
-    with pytest.raises(Unavailable, match="belongs to another user"):
-        fetched(url)
+    monkeypatch.delenv("HOME")
+    monkeypatch.setattr(os, "getuid", lambda: 54321)
+
+    with pytest.raises(Unavailable, match="no home folder; set XDG_CACHE_HOME"):
+        fetched(f"{address}/trees.onnx")

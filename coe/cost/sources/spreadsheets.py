@@ -3,19 +3,22 @@
 from __future__ import annotations
 
 import re
-from collections.abc import Iterable, Sequence
+from collections.abc import Callable, Iterable, Iterator, Sequence
+from dataclasses import replace
 from functools import lru_cache
+from itertools import islice
+
+from coe.io.data.csv_parser import SEPARATORS, detect_dialect, parse_csv
+from coe.io.data.data_file import DataFile
+from coe.io.data.numbers import decimal_separators, readings
+from coe.io.data.parts import reject_malformed
 
 MAX_LINES_ABOVE = 20
 """The most lines that may precede the header."""
 SAMPLE_ROWS = 2000
 """The rows from which a file's decimal separator is inferred."""
 
-_SPACES = re.compile(r"(?<=\d)[ '’\u00a0\u202f](?=\d{3}(?!\d))")
-_WITH_DECIMAL = {
-    ".": re.compile(r"[+-]?([1-9]\d{0,2}(,\d{3})+|\d*)(\.\d*)?([eE][+-]?\d+)?"),
-    ",": re.compile(r"[+-]?([1-9]\d{0,2}(\.\d{3})+|\d+)(,\d+)?([eE][+-]?\d+)?"),
-}
+_DOLLAR = re.compile(r"^([-−]?)\$\s*|\s*\$$")
 _TOTAL = re.compile(r"((grand |sub-?)?totals?( .*)?|sum|summe|gesamt(summe|ergebnis)?)\s*:?", re.IGNORECASE)
 
 
@@ -33,11 +36,7 @@ def is_total(cells: Sequence[str]) -> bool:
 
 def decimal_separator(rows: Iterable[Sequence[str]]) -> str | None:
     """Return the decimal separator of a table, or None if its numbers show neither or both."""
-    shown = set()
-    for cell in {cell for cells in rows for cell in cells}:
-        separators = _possible_separators(_bare(cell))
-        if len(separators) == 1:
-            shown.update(separators)
+    shown = set(decimal_separators({_DOLLAR.sub(r"\1", cell.strip()) for cells in rows for cell in cells}))
     return shown.pop() if len(shown) == 1 else None
 
 
@@ -57,25 +56,29 @@ def parse_number(cell: str, decimal: str | None) -> float:
         except ValueError:
             pass
 
-    text = _bare(cell)
-    separators = _possible_separators(text)
-    if not separators:
+    values = readings(_DOLLAR.sub(r"\1", cell.strip()))
+    if not values:
         raise ValueError("must be a number")
-    if len(separators) > 1 and decimal is None and "," in text:
+    if len(values) > 1 and decimal is None and "," in cell:
         raise ValueError("must use a decimal point, because its comma could also separate thousands")
-
-    separator = decimal if decimal in separators else separators[0]
-    thousands = "," if separator == "." else "."
-    return float(text.replace(thousands, "").replace(",", "."))
+    return values[decimal] if decimal in values else next(iter(values.values()))
 
 
-def _bare(cell: str) -> str:
-    """Remove the dollar sign, and spaces between thousands."""
-    text = _SPACES.sub("", cell.strip().replace("−", "-"))
-    return re.sub(r"^(-?)\$\s*|\s*\$$", r"\1", text)
+def spreadsheet_records(file: DataFile, header_score: Callable[[set[str]], int]) -> Iterator[tuple[int, list[str]]]:
+    """Yield the header of a CSV file and then each row, with the line at which it ends.
 
+    Args:
+        file: The file, which may have titles above its header.
+        header_score: Rates the `plain` names in a line. The first line with the highest score is the header.
+    """
+    dialect = detect_dialect(file)
+    with file.open_text() as text:
+        lines = list(islice(text, dialect.n_lines_above, MAX_LINES_ABOVE))
 
-def _possible_separators(text: str) -> list[str]:
-    if not re.match(r"[+-]?\.?\d", text):
-        return []
-    return [separator for separator, number in _WITH_DECIMAL.items() if number.fullmatch(text)]
+    scores = [header_score(set(map(plain, re.split(f"[{SEPARATORS}]", line)))) for line in lines]
+    if n_titles := scores.index(max(scores)) if scores else 0:
+        separator = max(SEPARATORS, key=lines[n_titles].count)
+        dialect = replace(dialect, separator=separator, n_lines_above=dialect.n_lines_above + n_titles)
+
+    for chunk in parse_csv(file, dialect, reject_malformed, is_ragged=True):
+        yield from zip(chunk.lines, chunk.rows, strict=True)

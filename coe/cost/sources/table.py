@@ -3,25 +3,22 @@
 from __future__ import annotations
 
 import math
-import re
 from collections.abc import Iterable, Iterator, Mapping, Sequence
-from dataclasses import dataclass, field, replace
+from dataclasses import dataclass, field
 from itertools import chain, islice
 from pathlib import Path
 
 from coe.cost.sources.spreadsheets import (
-    MAX_LINES_ABOVE,
     SAMPLE_ROWS,
     decimal_separator,
     is_total,
     parse_number,
     plain,
+    spreadsheet_records,
 )
 from coe.errors import InvalidInput, Problem, similar_names
 from coe.io.data.csv_files import check_unique_names
-from coe.io.data.csv_parser import SEPARATORS, Dialect, detect_dialect, parse_csv
 from coe.io.data.data_file import DataFile
-from coe.io.data.parts import reject_malformed
 
 
 @dataclass(frozen=True)
@@ -102,7 +99,8 @@ def rows(path: Path, required: Iterable[str], problems: list[Problem], what: str
         InvalidInput: The file cannot be read as such a table.
     """
     required = list(required)
-    records = _records(path, required)
+    wanted = set(map(plain, required))
+    records = spreadsheet_records(DataFile.local(path), lambda names: len(wanted & names))
 
     header_line, written = next(records, (1, []))
     header = _with_required_spelling(written, required)
@@ -123,29 +121,6 @@ def rows(path: Path, required: Iterable[str], problems: list[Problem], what: str
         row = PriceRow(path, line, dict(zip(header, cells, strict=True)), problems, decimal, spellings)
         _check_currency(row)
         yield row
-
-
-def _records(path: Path, required: Sequence[str]) -> Iterator[tuple[int, list[str]]]:
-    """Yield the header and then each row, with the line at which it ends."""
-    file = DataFile.local(path)
-    for chunk in parse_csv(file, _dialect(file, required), reject_malformed, is_ragged=True):
-        yield from zip(chunk.lines, chunk.rows, strict=True)
-
-
-def _dialect(file: DataFile, required: Sequence[str]) -> Dialect:
-    """Return the file's dialect. The header is the first line that has the most of the required columns."""
-    dialect = detect_dialect(file)
-    with file.open_text() as text:
-        lines = list(islice(text, dialect.n_lines_above, MAX_LINES_ABOVE))
-
-    wanted = set(map(plain, required))
-    counts = [len(wanted.intersection(map(plain, re.split(f"[{SEPARATORS}]", line)))) for line in lines]
-    titles = counts.index(max(counts)) if counts else 0
-    if not titles:
-        return dialect
-
-    separator = max(SEPARATORS, key=lines[titles].count)
-    return replace(dialect, separator=separator, n_lines_above=dialect.n_lines_above + titles)
 
 
 def _with_required_spelling(written: Sequence[str], required: Sequence[str]) -> list[str]:

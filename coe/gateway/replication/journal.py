@@ -15,6 +15,7 @@ from pathlib import Path
 from typing import Any, BinaryIO, NamedTuple
 
 import orjson
+from filelock import BaseFileLock, FileLock, Timeout
 
 from coe.errors import NewerVersion, check_version
 from coe.gateway.routes.events import Shared, arguments_of
@@ -148,30 +149,26 @@ class LeaderLock:
     def __init__(self, path: Path | None) -> None:
         """path: of the file whose lock shows which one it is; None where there is only one anyway."""
         self._path = path
-        self._file: int | None = None
+        self._lock: BaseFileLock | None = None
 
     def __call__(self) -> bool:
         """Whether it is this one; it becomes it where there is none."""
-        if self._file is not None or self._path is None:
+        if self._lock is not None or self._path is None:
             return True
+
         try:
-            private_folder(self._path.parent)
-            file = os.open(self._path, os.O_RDWR | os.O_CREAT, private_mode(self._path.parent))
-        except OSError:
-            return True
-        try:
-            fcntl.flock(file, fcntl.LOCK_EX | fcntl.LOCK_NB)
-        except BlockingIOError:
-            os.close(file)
-            return False
-        self._file = file
+            lock = FileLock(self._path, mode=private_mode(private_folder(self._path.parent)), thread_local=False)
+            lock.acquire(blocking=False)
+        except OSError as error:
+            return not isinstance(error, Timeout)
+        self._lock = lock
         return True
 
     def close(self) -> None:
         """Let another gateway be the one."""
-        if self._file is not None:
-            os.close(self._file)
-            self._file = None
+        if self._lock is not None:
+            self._lock.release()
+            self._lock = None
 
 
 class OrphanedJournal:

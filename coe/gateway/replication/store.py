@@ -6,7 +6,6 @@ store.replace("routes/gpt-5.5.json", text, new)     # False where another gatewa
 
 from __future__ import annotations
 
-import fcntl
 import hashlib
 import os
 from collections.abc import Sequence
@@ -14,6 +13,8 @@ from contextlib import suppress
 from functools import cached_property
 from pathlib import Path
 from typing import Protocol
+
+from filelock import FileLock
 
 from coe.errors import Unavailable
 from coe.io.storage import files
@@ -65,14 +66,10 @@ class FolderStore:
         path = self._folder / name
         try:
             private_folder(path.parent)
-            lock = os.open(self._folder / LOCK, os.O_RDWR | os.O_CREAT, private_mode(self._folder))
-            try:
-                fcntl.flock(lock, fcntl.LOCK_EX)
+            with FileLock(self._folder / LOCK, mode=private_mode(self._folder)):
                 if self.read(name) != before:
                     return False
                 files.write_text(path, text, is_secret=True)
-            finally:
-                os.close(lock)
         except OSError as error:
             raise Unavailable(f"{path} cannot be written: {error}") from None
         return True

@@ -18,6 +18,7 @@ from coe.io.data.class_label import UNLABELLED
 from coe.io.data.integers import as_integers
 from coe.io.data.label_column import few
 from coe.io.data.labels import spelled
+from coe.io.data.numbers import readings
 from coe.io.data.records import PLACEHOLDERS, NoCell, column_of, records
 from coe.io.data.rounding import joined, refuse_joined
 from coe.io.data.table import Cells, Place, cell_place
@@ -152,16 +153,8 @@ def stacked_integers(columns: Iterable[Cells]) -> NDArray[Any] | None:
     return np.stack(arrays, axis=1)
 
 
-def has_commas(cells: Cells) -> bool:
-    """True for numbers with a comma in some of them, and perhaps gaps."""
-    if not isinstance(cells[0], str) or not (cells[0] in PLACEHOLDERS or DECIMAL_COMMA.fullmatch(cells[0])):
-        return False
-    found = {str(cell) for cell in cells if cell is not None} - PLACEHOLDERS
-    return any("," in cell for cell in found) and all(DECIMAL_COMMA.fullmatch(cell) for cell in found)
-
-
 def _refuse_misspelt(cells: Cells, cell: Place) -> None:
-    """Raise `InvalidInput` for a text that is alone among numbers, and for numbers whose commas may mean two things."""
+    """Raise `InvalidInput` for a text that is alone among numbers, and for numbers in a local format."""
     texts = [str(found) for found in cells]
     strange = {text for text in set(texts) if _number(text) is None and text not in PLACEHOLDERS}
     odd = [row for row, text in enumerate(texts) if text in strange]
@@ -169,8 +162,9 @@ def _refuse_misspelt(cells: Cells, cell: Place) -> None:
     if 0 < len(odd) < FEW * len(cells) and not are_codes:
         rule, remedy = "must be a number, like almost all values in this column", "correct it, or remove the row"
         raise InvalidInput(Problem(cell(odd[0]), rule, f"'{str(cells[odd[0]])[:80]}'", remedy))
-    if odd and has_commas(cells):
-        rule, remedy = "numbers must use a decimal point", "replace the decimal commas"
+    if odd and all(map(readings, strange)):
+        rule = "numbers must use a decimal point, and no thousands separators"
+        remedy = "save the column as plain numbers, such as 1234.5"
         raise InvalidInput(Problem(cell(odd[0]), rule, f"'{cells[odd[0]]}'", remedy))
 
 
@@ -249,9 +243,7 @@ def _is_mostly_numbers(cells: Cells) -> bool:
 
 
 def holds_texts(cells: Cells) -> bool:
-    """True for a column that is none of numbers, even where some are missing or have decimal commas."""
+    """True for a column that is none of numbers, even where some are missing or are in a local format."""
     return (
-        numbers_of(cells) is None
-        and not _is_mostly_numbers(cells)
-        and not all(DECIMAL_COMMA.fullmatch(str(cell)) for cell in cells)
+        numbers_of(cells) is None and not _is_mostly_numbers(cells) and not all(readings(str(cell)) for cell in cells)
     )

@@ -2,8 +2,8 @@
 
 from __future__ import annotations
 
-import codecs
 import io
+import json
 from collections.abc import Callable, Iterator
 from contextlib import contextmanager
 from dataclasses import dataclass
@@ -54,7 +54,7 @@ class DataFile:
             InvalidInput: The file cannot be opened, decompressed or decoded.
         """
         try:
-            encoding = detect_encoding(self.read_head(4))
+            encoding = json.detect_encoding(self.read_head(4))
             with (
                 self.open() as file,
                 open_decompressed(file) as content,
@@ -71,15 +71,6 @@ class DataFile:
         with self.open_text(newline) as text:
             while lines := text.readlines(CHUNK_CHARS):
                 yield lines
-
-
-def detect_encoding(head: bytes) -> str:
-    """Return the encoding that a byte order mark announces, or else UTF-8."""
-    if head.startswith((codecs.BOM_UTF32_LE, codecs.BOM_UTF32_BE)):
-        return "utf-32"
-    if head.startswith((codecs.BOM_UTF16_LE, codecs.BOM_UTF16_BE)):
-        return "utf-16"
-    return "utf-8-sig"
 
 
 def encoding_problem(where: str, text: str) -> Problem | None:

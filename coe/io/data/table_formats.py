@@ -17,7 +17,7 @@ from coe.errors import InvalidInput, Problem
 from coe.io.data.arrow_tables import ARROW_FILE_MAGIC, ArrowPart, ParquetPart, arrow_frame, parquet_frame
 from coe.io.data.csv_parser import SEPARATORS
 from coe.io.data.csv_tables import csv_frame, excel_frame, open_csv, open_excel
-from coe.io.data.data_file import DataFile, detect_encoding
+from coe.io.data.data_file import DataFile
 from coe.io.data.json_tables import json_document_frame, json_lines_frame, open_json_document, open_json_lines
 from coe.io.data.parts import Part
 from coe.io.storage import compression
@@ -103,7 +103,7 @@ def detect_format(file: DataFile) -> Format | None:
             return None
         raise InvalidInput(Problem(file.path, "cannot be read", str(error))) from None
 
-    text = head.decode(detect_encoding(head), errors="replace")
+    text = head.decode(json.detect_encoding(head), errors="replace")
     if "\0" not in text and not head.startswith(b"PAR1\x15"):
         return _detect_text_format(text, ending)
 

@@ -5,27 +5,23 @@ from __future__ import annotations
 import re
 from collections.abc import Callable, Sequence
 from datetime import UTC, datetime, timedelta, timezone, tzinfo
-from functools import partial
+from functools import cache, partial
 
 import numpy as np
+from dateutil import parser
 
 from coe.errors import InvalidInput, Problem
 from coe.types import FloatArray
 
-_MONTHS = ("jan", "feb", "mar", "apr", "may", "jun", "jul", "aug", "sep", "oct", "nov", "dec")
 _ZONE_HOURS = {
     **{"z": 0, "utc": 0, "gmt": 0, "wet": 0, "west": 1, "bst": 1, "cet": 1, "cest": 2, "eet": 2, "eest": 3},
     **{"est": -5, "edt": -4, "cst": -6, "cdt": -5, "mst": -7, "mdt": -6, "pst": -8, "pdt": -7, "jst": 9, "ist": 5.5},
 }
-_SPELLED = re.compile(
-    r"(?:(?:mon|tue|wed|thu|fri|sat|sun)[a-z]*\.?,?\s+)?"
-    r"(?P<first>\d{1,4}|[a-z]{3,9})(?:st|nd|rd|th)?(?P<mark>[-/. ])\s*"
-    r"(?P<second>\d{1,2}|[a-z]{3,9})(?:st|nd|rd|th)?[-/., ]\s*(?P<third>\d{1,4})"
-    r"(?:(?:t|:|,?\s+(?:@\s+|at\s+)?)(?P<hour>\d{1,2})(?::(?P<minute>\d\d)(?::(?P<seconds>\d\d(?:[.,]\d+)?))?)?"
-    r"\s*(?P<half>[ap]\.?m\.?)?)?"
-    r"\s*(?P<zone>z|[a-z]{3,4})?\s*(?:(?P<sign>[+-])(?P<zone_hours>\d{1,2}):?(?P<zone_minutes>\d\d)?)?"
-    r"(?:\s+\(?[a-z ]+\)?)?"
-)
+_DATE = re.compile(r"[^\W_]+\W+[^\W_]+\W+[^\W_].{0,60}")
+"""A short text of at least three parts. dateutil would complete ``May`` or ``2026`` to a date."""
+_MISREAD_BY_DATEUTIL = re.compile(r"@|(?<=/\d{4}):|(GMT|UTC)\s*(?=[+-])", re.IGNORECASE)
+"""The marks before the time in Kibana's and Apache's formats, and ``GMT`` in ``GMT+1``, which would flip the sign."""
+_DOTTED_DATE = re.compile(r"\d\d?\.\s*\d\d?\.")
 _NUMBER = re.compile(r"-?\d+(?:[.,]\d+)?(?:e[+-]?\d+)?", re.IGNORECASE)
 _GROUPED = re.compile(r"\d{1,3}(?:[., \u00a0\u202f]\d{3}){0,5}")
 MIN_EPOCH_S = 1e8
@@ -46,11 +42,16 @@ def parse_moment(text: str, *, day_first: bool = False) -> datetime | None:
         except ValueError:
             pass
 
-    match = _SPELLED.fullmatch(text.lower())
-    try:
-        return None if match is None else _spelled_moment(match, day_first)
-    except (ValueError, KeyError, OverflowError):
+    if not _DATE.fullmatch(text):
         return None
+
+    plain = _MISREAD_BY_DATEUTIL.sub(" ", text)
+    day_first = day_first or _DOTTED_DATE.match(text) is not None
+    try:
+        moment = parser.parse(plain, default=datetime.min, dayfirst=day_first, tzinfos=_zone)
+    except (ValueError, KeyError, ArithmeticError):
+        return None
+    return moment if moment.year >= 1000 else None
 
 
 def parse_timestamp(value: object) -> float | None:
@@ -100,7 +101,7 @@ def parse_times(
         return _parse_numbers(cells, where, unit_s)
 
     orders = [False] if re.match(r"\s*\d{4}", cells[0]) else [False, True]
-    readings = [list(map(partial(parse_moment, day_first=day_first), cells)) for day_first in orders]
+    readings = [list(map(cache(partial(parse_moment, day_first=day_first)), cells)) for day_first in orders]
 
     complete = [_seconds([m for m in moments if m is not None], zone) for moments in readings if None not in moments]
     if not complete:
@@ -144,37 +145,11 @@ def _epoch_units_per_s(number: float) -> float | None:
     return next((units for units in (1.0, 1e3, 1e6, 1e9) if MIN_EPOCH_S <= number / units < 100 * MIN_EPOCH_S), None)
 
 
-def _spelled_moment(match: re.Match[str], day_first: bool) -> datetime:
-    first, second, third = match.group("first", "second", "third")
-    if len(first) == 4 and first.isdecimal():
-        year, month, day = first, second, third
-    elif first.isalpha() or not (second.isalpha() or day_first or match["mark"] == "."):
-        month, day, year = first, second, third
-    else:
-        day, month, year = first, second, third
-    if len(year) not in (2, 4):
-        raise ValueError(year)
-
-    hour = int(match["hour"] or 0)
-    if match["half"]:
-        hour = hour % 12 + (12 if match["half"].startswith("p") else 0)
-
-    zone = None
-    if match["sign"]:
-        offset = timedelta(hours=int(match["zone_hours"]), minutes=int(match["zone_minutes"] or 0))
-        zone = timezone(offset if match["sign"] == "+" else -offset)
-    elif match["zone"]:
-        zone = timezone(timedelta(hours=_ZONE_HOURS[match["zone"]]))
-
-    minute = datetime(
-        int(year) + (2000 if len(year) == 2 else 0),
-        _MONTHS.index(month[:3]) + 1 if month.isalpha() else int(month),
-        int(day),
-        hour,
-        int(match["minute"] or 0),
-        tzinfo=zone,
-    )
-    return minute + timedelta(seconds=float((match["seconds"] or "0").replace(",", ".")))
+def _zone(name: str | None, offset_s: int | None) -> tzinfo | None:
+    """Return the zone of a date's offset or abbreviation. Raises `KeyError` for an unknown one."""
+    if offset_s is not None:
+        return timezone(timedelta(seconds=offset_s))
+    return None if name is None else timezone(timedelta(hours=_ZONE_HOURS[name.lower()]))
 
 
 def _seconds(moments: Sequence[datetime], zone: tzinfo) -> FloatArray:

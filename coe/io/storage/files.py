@@ -20,7 +20,6 @@ from coe.io.storage.atomic import check_place, write_atomically, write_text
 from coe.io.storage.migrations import migrate
 from coe.io.storage.parsing import LineNumbers, dotted, parse_mapping, read_text
 from coe.io.storage.predictions import read_npz, read_predictions, write_predictions
-from coe.io.storage.user_folders import of_user, user_folder
 from coe.io.storage.validation import ModelT, validate, wrong_kind_error
 from coe.types import (
     Access,
@@ -51,7 +50,6 @@ __all__ = [
     "check_place",
     "dotted",
     "load_keys",
-    "of_user",
     "parsed",
     "read",
     "read_any",
@@ -61,7 +59,6 @@ __all__ = [
     "read_prices",
     "read_text",
     "to_yaml",
-    "user_folder",
     "validated",
     "write",
     "write_atomically",

@@ -2,7 +2,6 @@
 
 from __future__ import annotations
 
-import codecs
 import json
 import re
 from pathlib import Path
@@ -26,15 +25,14 @@ SEE_EXAMPLE = "run `coe init` in another folder for an example"
 
 
 def read_text(path: Path) -> str:
-    """Read a plain or compressed text file in UTF-8, or in UTF-16 with a byte order mark.
+    """Read a plain or compressed text file in UTF-8, UTF-16 or UTF-32.
 
     Raises:
         InvalidInput: If the file is missing or is not text. The error suggests a similar file name.
     """
     try:
         data = decompressed(path.read_bytes())
-        is_utf16 = data[:2] in (codecs.BOM_UTF16_LE, codecs.BOM_UTF16_BE)
-        return data.decode("utf-16" if is_utf16 else "utf-8-sig")
+        return data.decode(json.detect_encoding(data))
     except FileNotFoundError:
         similar = similar_names(path.name, _sibling_names(path))
         remedy = Remedy("did you mean ", path.with_name(similar[0]), "?") if similar else "check the path"

@@ -1,39 +1,43 @@
-"""The folders for a user's data, caches and settings, following the XDG base directory convention."""
+"""The folders for a user's data, caches and settings. They follow the XDG convention on macOS too."""
 
 from __future__ import annotations
 
-import contextlib
-import os
-import tempfile
+from collections.abc import Iterator
+from contextlib import contextmanager
 from pathlib import Path
+
+from platformdirs.unix import Unix
 
 from coe.errors import Unavailable
 
-
-def user_folder(variable: str, below_home: str) -> Path:
-    """Return the folder that an environment variable names, or else a folder in the user's home.
-
-    A service user in a container may have no home. It gets a private one in the system's temporary folder.
-
-    Raises:
-        Unavailable: If another user owns that private home.
-    """
-    if configured := os.environ.get(variable):
-        return Path(configured)
-
-    home = Path(os.path.expanduser("~"))
-    if home.is_absolute():
-        return home / below_home
-
-    home = Path(tempfile.gettempdir(), f"coe-{os.getuid()}")
-    with contextlib.suppress(OSError):  # it exists already, or the file system is read-only
-        home.mkdir(mode=0o700)
-
-    if os.path.lexists(home) and home.lstat().st_uid != os.getuid():
-        raise Unavailable(f"{home} belongs to another user; set {variable} to a folder that you own")
-    return home / below_home
+_FOLDERS = Unix("coe")
 
 
-def of_user(name: str) -> Path:
-    """Return the path of a data file that all of this user's projects share."""
-    return user_folder("XDG_DATA_HOME", ".local/share") / "coe" / name
+class NoHome(Unavailable):
+    """The user has no home folder, as in some containers."""
+
+
+def data_path(name: str) -> Path:
+    """Return the path of a file that all of this user's projects share."""
+    with _needing_home("XDG_DATA_HOME"):
+        return _FOLDERS.user_data_path / name
+
+
+def cache_path(name: str) -> Path:
+    """Return the path of files that can be fetched or made again."""
+    with _needing_home("XDG_CACHE_HOME"):
+        return _FOLDERS.user_cache_path / name
+
+
+def config_path(name: str) -> Path:
+    """Return the path of a setting."""
+    with _needing_home("XDG_CONFIG_HOME"):
+        return _FOLDERS.user_config_path / name
+
+
+@contextmanager
+def _needing_home(variable: str) -> Iterator[None]:
+    try:
+        yield
+    except RuntimeError:
+        raise NoHome(f"this user has no home folder; set {variable} to a folder that it owns") from None

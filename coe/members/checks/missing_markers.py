@@ -1,4 +1,4 @@
-"""Finds categories that a CSV file's reader takes for missing values, such as NA for Namibia.
+"""Finds categories that a CSV file's reader takes for missing values, such as NA for Namibia, or misspells.
 
 `coe.members.runners.categories` handles models that list their categories. Others, such as CatBoost, are probed: a
 model knows a category if it treats it differently from a text that it cannot have seen.
@@ -9,6 +9,7 @@ from __future__ import annotations
 import json
 from collections.abc import Mapping
 from contextlib import closing
+from functools import partial
 from pathlib import Path
 
 import numpy as np
@@ -72,6 +73,26 @@ def infer_placeholders(member: Member, pool: Pool, folder: Path, rows: Batch) ->
     return InferredOptions({"gaps": placeholders}, note)
 
 
+def refuse_unknown_spacing(member: Member, pool: Pool, folder: Path, rows: Batch) -> None:
+    """Raise `InvalidInput` if a model knows a category only without the space that follows the file's separators."""
+    spaced = {
+        column: column.example
+        for column in pool.columns
+        if isinstance(column.example, str) and column.example.startswith(" ") and column.example.strip()
+    }
+    if not spaced or member.runner not in (*RUNNERS_WITH_PLACEHOLDER, "sklearn", "callable"):
+        return
+
+    with closing(make_runner(member, pool, folder)) as runner:
+        runner.load()
+        for column, cell in spaced.items():
+            as_read, stripped, unseen = (_predict_with(runner, rows, column, c) for c in (cell, cell.strip(), UNSEEN))
+            if _are_equal(as_read, unseen) and not _are_equal(stripped, unseen):
+                rule = f"knows the category '{cell.strip()}' of '{column.name}', but not with a space before it"
+                remedy = "remove the spaces after the separators in the data file"
+                raise InvalidInput(Problem(f"model '{member.name}'", rule, f"'{cell}'", remedy))
+
+
 def _placeholders(member: Member, pool: Pool) -> dict[str, object]:
     """Return the option `gaps` by column."""
     configured = member.options.get("gaps")
@@ -101,14 +122,17 @@ def _find_hidden_categories(member: Member, pool: Pool, folder: Path, rows: Batc
     return hidden
 
 
-def _is_hidden(runner: Checked, rows: Batch, column: Column, marker: str) -> bool:
-    def predict(cell: str | None) -> Probabilities | None:
-        changed = np.array([[orjson.dumps(row | {column.name: cell})] for row in as_dicts(rows)], dtype=object)
-        try:
-            return runner.predict(changed)
-        except Exception:  # an encoder may reject unknown categories with any error
-            return None
+def _predict_with(runner: Checked, rows: Batch, column: Column, cell: str | None) -> Probabilities | None:
+    """Return the predictions for the rows with one value in a column, or None if the model rejects it."""
+    changed = np.array([[orjson.dumps(row | {column.name: cell})] for row in as_dicts(rows)], dtype=object)
+    try:
+        return runner.predict(changed)
+    except Exception:  # an encoder may reject unknown categories with any error
+        return None
 
+
+def _is_hidden(runner: Checked, rows: Batch, column: Column, marker: str) -> bool:
+    predict = partial(_predict_with, runner, rows, column)
     as_marker = predict(marker)
     as_missing = predict(None)
     if as_marker is None or _are_equal(as_marker, as_missing):

@@ -6,15 +6,17 @@ of graph, libraries and GPU has its own folders, and each folder is used by one 
 
 from __future__ import annotations
 
-import fcntl
 import hashlib
 import itertools
 from collections.abc import Sequence
+from contextlib import suppress
 from pathlib import Path
-from typing import IO, Any
+from typing import Any
+
+from filelock import FileLock, Timeout
 
 from coe.io.storage.permissions import private_folder
-from coe.members.remote import cache_folder
+from coe.io.storage.user_folders import cache_path
 
 
 class EngineCache:
@@ -29,16 +31,13 @@ class EngineCache:
     """
 
     def __init__(self, graph: Path, settings: Sequence[object]) -> None:
-        parent = cache_folder("tensorrt") / _fingerprint(graph, settings)
+        parent = cache_path("tensorrt") / _fingerprint(graph, settings)
         for number in itertools.count():
             self._folder = private_folder(parent / str(number))
-            self._lock = _try_lock(self._folder / ".lock")
-            if self._lock is not None:
+            self._lock = FileLock(self._folder / ".lock", thread_local=False)  # its finalizer releases it
+            with suppress(Timeout):
+                self._lock.acquire(blocking=False)
                 break
-
-    def __del__(self) -> None:
-        if (lock := getattr(self, "_lock", None)) is not None:
-            lock.close()
 
     @property
     def provider_options(self) -> dict[str, str]:
@@ -78,14 +77,3 @@ def _fingerprint(graph: Path, settings: Sequence[object]) -> str:
             with path.open("rb") as file:
                 digest.update(hashlib.file_digest(file, "sha256").digest())
     return digest.hexdigest()[:20]
-
-
-def _try_lock(path: Path) -> IO[str] | None:
-    """Return the open, locked file, or None if another session holds the lock."""
-    file = path.open("w")
-    try:
-        fcntl.flock(file, fcntl.LOCK_EX | fcntl.LOCK_NB)
-    except BlockingIOError:
-        file.close()
-        return None
-    return file

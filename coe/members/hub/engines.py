@@ -28,11 +28,12 @@ from numpy.typing import NDArray
 
 from coe.errors import CoeError, Unavailable
 from coe.io.storage import files
+from coe.io.storage.user_folders import cache_path
 from coe.members.devices.assignment import compute_threads, spare_threads
 from coe.members.devices.float16_on_cpu import evaluation_mode
 from coe.members.devices.local_hardware import cpu_name
 from coe.members.hub.source import in_a_line
-from coe.members.remote import cache_folder, locked
+from coe.members.remote import locked
 from coe.utils.release import release_id
 
 log = logging.getLogger("coe.member")
@@ -199,7 +200,7 @@ def _kept(network: Any, names: Sequence[str], fingerprint: str, trials: Sequence
     """The fastest of these engines, as it was measured on this machine before, or is now."""
     versions = [_version(name) for name in ("torch", "transformers", "timm", "peft", "onnx", *names)]
     key = json.dumps([fingerprint, release_id(), cpu_name(), names, versions])
-    folder = cache_folder("engines") / hashlib.sha256(key.encode()).hexdigest()[:20]
+    folder = cache_path("engines") / hashlib.sha256(key.encode()).hexdigest()[:20]
     graph, note = folder / "model.onnx", folder / "choice.json"
 
     def as_noted() -> Engine:

@@ -17,7 +17,8 @@ from pydantic import ConfigDict, Field, ValidationError
 from coe.errors import CoeError, InvalidInput, Problem, Remedy, Unavailable, model_location
 from coe.io.storage import files
 from coe.io.storage.proposed_keys import ModelKeys
-from coe.members.remote import cache_folder, resolved
+from coe.io.storage.user_folders import cache_path
+from coe.members.remote import resolved
 from coe.types import FrozenModel, Member, Pool, PositiveCount
 from coe.types.variants import Variant
 
@@ -281,7 +282,7 @@ class Source:
         """The full commit and its files. They are noted on this machine, so that the hub is asked once."""
         self.check_pinned()
         revision = self.options.revision
-        note = cache_folder("hub") / f"{self.name.replace('/', '--')}@{revision}.json"
+        note = cache_path("hub") / f"{self.name.replace('/', '--')}@{revision}.json"
         with suppress(OSError, ValueError):
             commit, names = json.loads(note.read_bytes())
             return commit, names

@@ -2,7 +2,6 @@
 
 from __future__ import annotations
 
-import fcntl
 import math
 import os
 import subprocess
@@ -11,6 +10,8 @@ from collections.abc import Callable, Iterator
 from contextlib import contextmanager
 from pathlib import Path
 from urllib.parse import quote
+
+from filelock import FileLock, Timeout
 
 VISIBLE_ENV = "CUDA_VISIBLE_DEVICES"
 
@@ -40,14 +41,14 @@ def turn_on(card: str, wait: Callable[[], None]) -> Iterator[None]:
     wait: is called while another one has the turn.
     """
     path = Path(tempfile.gettempdir()) / f"coe-{os.getuid()}-card-{quote(card, safe='')}.lock"
-    lock = os.open(path, os.O_CREAT | os.O_RDWR | os.O_NOFOLLOW, 0o600)
+    lock = FileLock(path, mode=0o600, blocking=False)
+    while not lock.is_locked:
+        try:
+            lock.acquire()
+        except Timeout:
+            wait()
+
     try:
-        while True:
-            try:
-                fcntl.flock(lock, fcntl.LOCK_EX | fcntl.LOCK_NB)
-                break
-            except BlockingIOError:
-                wait()
         yield
     finally:
-        os.close(lock)
+        lock.release()

@@ -10,6 +10,7 @@ from typing import NamedTuple
 import numpy as np
 
 from coe.errors import InvalidInput, Problem
+from coe.io.data.numbers import decimal_separators, is_ambiguous, readings
 from coe.project.load.units import Unit, parse_unit
 from coe.types import FloatArray
 
@@ -20,8 +21,6 @@ _CELL = re.compile(
     r"(?:(?P<multiple>Mil|Bil|[kKMB])(?=\s|$|req|ops|rps|qps))?\s*(?P<unit>.*)"
 )
 _MULTIPLES = {None: 1.0, "k": 1e3, "K": 1e3, "M": 1e6, "Mil": 1e6, "B": 1e9, "Bil": 1e9}
-_GROUPING = re.compile(r"[ '’\u00a0\u202f]")
-_MAY_BE_GROUPED = {mark: re.compile(rf"[1-9]\d{{0,2}}(\{mark}\d{{3}})+") for mark in ".,"}
 
 
 class Numbers(NamedTuple):
@@ -63,12 +62,12 @@ def parse_numbers(
             raise InvalidInput(Problem(where(index), "must be a number", f"'{text}'", "correct it, or leave it empty"))
         matches[index] = match
 
-    numbers = {index: _GROUPING.sub("", match["number"]) for index, match in matches.items()}
+    numbers = {index: match["number"] for index, match in matches.items()}
     decimal = decimal or _decimal_separator(numbers, where, if_ambiguous)
 
     values = np.full(len(cells), np.nan)
     for index, match in matches.items():
-        value = _to_float(numbers[index], decimal) * _MULTIPLES[match["multiple"]]
+        value = readings(numbers[index]).get(decimal, math.nan) * _MULTIPLES[match["multiple"]]
         if not 0 <= value < math.inf:
             rule = f"must be a number of at least 0, with '{decimal}' as its decimal separator"
             raise InvalidInput(Problem(where(index), rule, f"'{cells[index].strip()}'"))
@@ -77,34 +76,12 @@ def parse_numbers(
     return Numbers(values, _common_unit(matches, values, where))
 
 
-def _to_float(number: str, decimal: str) -> float:
-    """Convert a number with optional thousands separators. The result is NaN if they are misplaced."""
-    thousands = "," if decimal == "." else "."
-    whole, mark, fraction = number.partition(decimal)
-    if thousands in whole and not re.fullmatch(rf"\+?\d{{1,3}}(\{thousands}\d{{2,3}})*\{thousands}\d{{3}}", whole):
-        return math.nan
-
-    try:
-        return float(f"{whole.replace(thousands, '')}{mark and '.'}{fraction}")
-    except ValueError:
-        return math.nan
-
-
 def _decimal_separator(numbers: dict[int, str], where: Callable[[int], str], if_ambiguous: str | None) -> str:
     """Infer the decimal separator from the first number that shows it."""
-    undecided = None
-    for index, number in numbers.items():
-        marks = [character for character in number if character in ".,"]
-        if len(set(marks)) == 2:
-            return marks[-1]
-        if len(marks) > 1:
-            return "," if marks[0] == "." else "."
-        if marks and not _MAY_BE_GROUPED[marks[0]].fullmatch(number):
-            return marks[0]
-        if marks and undecided is None:
-            undecided = index
+    if shown := next(decimal_separators(numbers.values()), None):
+        return shown
 
-    # All separators are followed by three digits, as in 1,234 or 1.234.
+    undecided = next((index for index, number in numbers.items() if is_ambiguous(number)), None)
     if undecided is None or if_ambiguous is None:
         return "."
 

@@ -15,7 +15,12 @@ import numpy as np
 from coe.errors import InvalidInput, gathered
 from coe.io.data.dataset import DataSet, content_hashes
 from coe.io.storage import files
-from coe.members.checks.missing_markers import PROBED_ROWS, ambiguous_columns, infer_placeholders
+from coe.members.checks.missing_markers import (
+    PROBED_ROWS,
+    ambiguous_columns,
+    infer_placeholders,
+    refuse_unknown_spacing,
+)
 from coe.members.code import fingerprint
 from coe.members.images.pixel_conventions import ImageSample, infer_pixel_options, is_image_graph
 from coe.members.inferred_options import InferredOptions
@@ -45,6 +50,8 @@ def with_input_options(pool: Pool, inferred: dict[str, InferredOptions]) -> Pool
 
 
 def _infer(project: ProjectFolder, member: Member, pool: Pool, rows: DataSet) -> InferredOptions:
+    refuse_unknown_spacing(member, pool, project.folder, rows.x[:PROBED_ROWS])
+
     if is_image_graph(member, pool):
         sample = ImageSample.draw(rows, pool.classes)
         labels = "" if sample.weights is None else f"{sample.images.y.tolist()} {sample.weights.tolist()}"

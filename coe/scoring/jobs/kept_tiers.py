@@ -2,13 +2,11 @@
 
 from __future__ import annotations
 
-import fcntl
 import json
 import shutil
-from collections.abc import Iterator
-from contextlib import contextmanager
 from pathlib import Path
 
+from filelock import BaseFileLock, FileLock
 from pydantic import ValidationError
 
 from coe.io.storage.atomic import write_text
@@ -68,11 +66,8 @@ class TierShelf:
         (self._folder / RECORD).unlink(missing_ok=True)
         shutil.rmtree(self._folder, ignore_errors=True)
 
-    @contextmanager
-    def _lock(self) -> Iterator[None]:
-        with (private_folder(self._folder.parent) / "lock").open("w") as lock_file:
-            fcntl.flock(lock_file, fcntl.LOCK_EX)
-            yield
+    def _lock(self) -> BaseFileLock:
+        return FileLock(private_folder(self._folder.parent) / "lock")
 
 
 def _copy_students(kept: KeptTier, source: Path, destination: Path) -> None:

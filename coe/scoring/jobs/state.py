@@ -6,7 +6,6 @@ its models and the guarantee. So a changed table is a new job, which finds paid 
 
 from __future__ import annotations
 
-import fcntl
 import shutil
 import time
 from collections.abc import Iterator
@@ -16,6 +15,7 @@ from pathlib import Path
 from typing import Any
 
 import numpy as np
+from filelock import BaseFileLock, FileLock, Timeout
 
 from coe.errors import Unavailable
 from coe.io.storage.atomic import write_atomically
@@ -72,10 +72,9 @@ class JobState:
         )
         self._folder = private_folder(project.cache.path(f"{records.JOBS}/outputs/{self._table_id[:16]}"))
 
-        lock_file = stack.enter_context((self._folder / "lock").open("w"))
         try:
-            fcntl.flock(lock_file, fcntl.LOCK_EX | fcntl.LOCK_NB)
-        except BlockingIOError:
+            stack.enter_context(_lock_of(self._folder))
+        except Timeout:
             raise Unavailable(f"{source.name} is being scored by another process; wait for it, or stop it") from None
 
     def open_job(self, pool: Pool, reference: str, goal: str, output: ResultFile, *, overwrite: bool) -> None:
@@ -132,8 +131,7 @@ class JobState:
         for path in self._folder.parent.glob(f"*/{_store_name(self._model_key(member))}"):
             with ExitStack() as stack:
                 try:
-                    lock_file = stack.enter_context(path.with_name("lock").open())
-                    fcntl.flock(lock_file, fcntl.LOCK_EX | fcntl.LOCK_NB)
+                    stack.enter_context(_lock_of(path.parent))
                 except OSError:  # this job or another one holds it
                     continue
                 yield stack.enter_context(closing(OutputStore(path, len(self._classes))))
@@ -238,6 +236,10 @@ class JobState:
         return bool(cached.latest(1)) or any(stores)
 
 
+def _lock_of(folder: Path) -> BaseFileLock:
+    return FileLock(folder / "lock", blocking=False, thread_local=False)
+
+
 def _store_name(model_key: str) -> str:
     return f"{model_key[:16]}.sqlite"
 
@@ -246,6 +248,5 @@ def _delete_if_abandoned(folder: Path, oldest_s: float) -> None:
     """Delete the outputs for a table if no job has used them since `oldest_s`."""
     with suppress(OSError):  # another job holds the lock, or has deleted the folder
         if max((path.stat().st_mtime for path in folder.iterdir()), default=oldest_s) < oldest_s:
-            with (folder / "lock").open() as lock_file:
-                fcntl.flock(lock_file, fcntl.LOCK_EX | fcntl.LOCK_NB)
+            with _lock_of(folder):
                 shutil.rmtree(folder)

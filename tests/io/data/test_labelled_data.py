@@ -274,7 +274,17 @@ REFUSED = {
     "thousands or decimals": (
         "f;g;kind\n1,500;2;a\n2;0;b",
         {},
-        "d.csv:2: f: numbers must use a decimal point, got '1,500'",
+        "d.csv:2: f: numbers must use a decimal point, and no thousands separators, got '1,500'",
+    ),
+    "commas between thousands": (
+        'f,g,kind\n987.25,1,a\n"1,234.50",2,b',
+        {},
+        "d.csv:3: f: numbers must use a decimal point, and no thousands separators, got '1,234.50'",
+    ),
+    "spaces between thousands": (
+        "f,g,kind\n52 000,1,a\n61 500,2,b",
+        {},
+        "d.csv:2: f: numbers must use a decimal point, and no thousands separators, got '52 000'",
     ),
     "points between thousands": (
         "f;g;kind\n987;0,5;a\n1.234;1,5;b",

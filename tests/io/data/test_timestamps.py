@@ -19,13 +19,16 @@ NOON_S = 1_793_534_400
         "2026/11/01 12:00",
         "01.11.2026 12:00",
         "01/Nov/2026:12:00:00 +0000",
+        "Nov 1, 2026 @ 12:00:00.000",
+        "Sun Nov 01 2026 13:00:00 GMT+0100 (CET)",
+        "1 Nov 2026 7:00 AM EST",
         "1793534400.0",
         "1793534400000",
     ],
 )
 def test_all_readers_accept_the_same_spellings(tmp_path, text):
     trace = tmp_path / "trace.csv"
-    trace.write_text(f"time\n{text}\n")
+    trace.write_text(f'time\n"{text}"\n')
 
     assert parse_times([text], str)[0] == NOON_S
     assert read_trace(trace, "time", Unit.iso)[0][0] == NOON_S
@@ -33,6 +36,8 @@ def test_all_readers_accept_the_same_spellings(tmp_path, text):
     assert Row("export.csv:2", {"start": 0}, [text]).time_s("start") == NOON_S
 
 
-@pytest.mark.parametrize("value", ["01/02/2026 12:00", "soon", "", "1e400", "2026-13-01", 12, {}])
+@pytest.mark.parametrize(
+    "value", ["01/02/2026 12:00", "soon", "", "1e400", "2026-13-01", 12, {}, "May", "12:30:45", "2026/11/01 12:00 XYZ"]
+)
 def test_a_value_that_is_ambiguous_or_no_time_is_not_guessed(value):
     assert parse_timestamp(value) is None

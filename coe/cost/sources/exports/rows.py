@@ -2,29 +2,32 @@
 
 from __future__ import annotations
 
-import codecs
-import csv
-import io
 import math
-import re
 import zipfile
-import zlib
 from collections.abc import Callable, Collection, Iterator, Mapping, Sequence
 from contextlib import suppress
 from dataclasses import dataclass
 from datetime import UTC, datetime
-from functools import lru_cache
+from functools import lru_cache, partial
 from itertools import chain, islice
 from pathlib import Path
-from typing import IO, Any
+from typing import Any
 
 import orjson
 
-from coe.cost.sources.spreadsheets import MAX_LINES_ABOVE, SAMPLE_ROWS, decimal_separator, is_total, parse_number, plain
+from coe.cost.sources.spreadsheets import (
+    MAX_LINES_ABOVE,
+    SAMPLE_ROWS,
+    decimal_separator,
+    is_total,
+    parse_number,
+    plain,
+    spreadsheet_records,
+)
 from coe.errors import InvalidInput, Problem, Unavailable
-from coe.io.data.csv_parser import SEPARATORS
+from coe.io.data.data_file import DataFile
 from coe.io.data.times import parse_timestamp
-from coe.io.storage.compression import file_names, open_decompressed
+from coe.io.storage.compression import file_names
 
 AS_DELIVERED = "use the file exactly as the cloud provider exported it"
 EARLIEST_S = datetime(2006, 1, 1, tzinfo=UTC).timestamp()
@@ -120,44 +123,39 @@ def rows_in(path: Path, is_header: Callable[[Collection[str]], bool]) -> Iterato
     """Yield the rows of a file of any format. `is_header` recognizes the `plain` column names of an export."""
     try:
         with path.open("rb") as file:
-            begins = file.peek(4)[:4]
-            if begins == b"PAR1":
-                yield from _parquet(path)
-            elif begins == b"PK\x03\x04":
-                with zipfile.ZipFile(file) as packed:
-                    for name in file_names(packed):
-                        yield from _text(f"{path}/{name}", packed.open(name), is_header)
-            else:
-                with open_decompressed(file) as content:
-                    yield from _text(str(path), content, is_header)
-    except (OSError, EOFError, zlib.error, zipfile.BadZipFile, csv.Error, orjson.JSONDecodeError) as error:
+            signature = file.read(4)
+
+        if signature == b"PAR1":
+            yield from _parquet(path)
+        elif signature == b"PK\x03\x04":
+            with zipfile.ZipFile(path) as archive:
+                for name in file_names(archive):
+                    yield from _text(DataFile(f"{path}/{name}", partial(archive.open, name)), is_header)
+        else:
+            yield from _text(DataFile.local(path), is_header)
+    except (OSError, zipfile.BadZipFile, orjson.JSONDecodeError) as error:
         raise InvalidInput(Problem(str(path), "cannot be read", str(error), AS_DELIVERED)) from None
 
 
-def _text(where: str, file: Any, is_header: Callable[[Collection[str]], bool]) -> Iterator[Row]:
-    file = io.BufferedReader(file)  # not every decompressor can peek
-    encoding = "utf-16" if file.peek(2)[:2] in (codecs.BOM_UTF16_LE, codecs.BOM_UTF16_BE) else "utf-8-sig"
-    with io.TextIOWrapper(file, encoding, errors="replace", newline="") as text:
+def _text(file: DataFile, is_header: Callable[[Collection[str]], bool]) -> Iterator[Row]:
+    with file.open_text() as text:
         first = list(islice(text, MAX_LINES_ABOVE))
         begins = "".join(first).lstrip()[:1]
         if begins == "[":
             for number, record in enumerate(orjson.loads("".join(first) + text.read())):
-                yield _flat(f"{where}[{number}]", record)
+                yield _flat(f"{file.path}[{number}]", record)
         elif begins == "{":
             lines = enumerate(chain(first, text), 1)
-            yield from (_flat(f"{where}:{number}", line) for number, line in lines if line.strip())
+            yield from (_flat(f"{file.path}:{number}", line) for number, line in lines if line.strip())
         elif begins:
-            yield from _csv(where, first, text, is_header)
+            yield from _csv(file, is_header)
 
 
-def _csv(where: str, first: list[str], rest: IO[str], is_header: Callable[[Collection[str]], bool]) -> Iterator[Row]:
-    names = ({plain(name) for name in re.split(f"[{SEPARATORS}]", line)} for line in first)
-    above = next((number for number, found in enumerate(names) if is_header(found)), 0)
-    reader = csv.reader(chain(first[above:], rest), delimiter=max(SEPARATORS, key=first[above].count), strict=True)
-    header = next(reader)
+def _csv(file: DataFile, is_header: Callable[[Collection[str]], bool]) -> Iterator[Row]:
+    records = spreadsheet_records(file, is_header)
+    _, header = next(records, (1, []))
     columns = {plain(name): number for number, name in enumerate(header)}
 
-    records = ((above + reader.line_num, cells) for cells in reader if any(map(str.strip, cells)))
     sample = list(islice(records, SAMPLE_ROWS))
     decimal = decimal_separator(cells for _, cells in sample)
 
@@ -165,7 +163,7 @@ def _csv(where: str, first: list[str], rest: IO[str], is_header: Callable[[Colle
         if cells == header or is_total(cells):
             continue
 
-        place = f"{where}:{line}"
+        place = f"{file.path}:{line}"
         if len(cells) < len(header) or any(cells[len(header) :]):
             raise InvalidInput(Problem(place, f"must have {len(header)} cells", str(len(cells)), AS_DELIVERED))
         yield Row(place, columns, cells, decimal)
