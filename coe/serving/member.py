@@ -19,15 +19,16 @@ import numpy as np
 import ray
 from ray import serve
 
+from coe.cost import accelerators
 from coe.members.base import Checked, blank_batch, make_runner
-from coe.members.devices.assignment import CPU
+from coe.members.devices.assignment import CPU, Device
 from coe.members.fees import item_fees_usd
 from coe.router.queries import MemberReply
 from coe.serving.batch_executor import BatchExecutor
 from coe.serving.cluster.labels import is_encrypted, simulated_device
-from coe.serving.device_alert import device_alert
 from coe.serving.full_batch import calibrate
 from coe.serving.gpu_layout import GpuReservation
+from coe.serving.inventory import own_gpu_model
 from coe.serving.logs import write_to_serves_log
 from coe.serving.model_loading import check_outputs, loaded, replica_device
 from coe.serving.pipeline import build_pipeline
@@ -208,3 +209,18 @@ class HostedReplica:
             tokens=reply.tokens,
             item_unpriced=unpriced,
         )
+
+
+def device_alert(placement: Placement, planned: Device | None) -> str:
+    """Return an alert if this process has another GPU model than planned. A logical GPU has no model."""
+    if planned is None or not planned.gpu:
+        return ""
+
+    model = own_gpu_model()
+    if not model or accelerators.is_same(model, planned.gpu):
+        return ""
+
+    return (
+        f"A replica of {placement.deployment} started on the GPU {model} instead of the planned {planned.gpu}, so its "
+        "price, speed and memory may differ from the plan. Correct the node's labels or `machines`, and deploy again."
+    )

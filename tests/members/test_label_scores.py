@@ -16,7 +16,7 @@ from coe.errors import InvalidInput
 from coe.members.base import BatchReply
 from coe.members.checks.self_check import FOLDER, CheckSample, run_self_check, sample_file
 from coe.members.label_scores import SetCodec
-from coe.members.runners.function_labels import function_scores
+from coe.members.runners.output_reader import function_scores
 from coe.types import Member, Pool
 from coe.types.label_sets import MAX_SETS, OTHER_SET, label_sets, set_classes, set_name
 from coe.types.pool import LabelOutputs

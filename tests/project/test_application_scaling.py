@@ -17,7 +17,7 @@ from coe.ledger.report.live.view import live_view
 from coe.ledger.report.sums.running_totals import RunningTotals
 from coe.members.deployment_entry import ReplicaSettings
 from coe.opening import kind_of
-from coe.project.stages import replica_settings
+from coe.project.stages import deployments as stage
 from coe.router.scaling import ScalingDelay
 from coe.types import Plan, Scaling
 from coe.types.hardware import RunningServers, ServerScaling
@@ -34,7 +34,7 @@ DAY = LoadCurve.daily(1, 3)
 def open_project(folder, monkeypatch, scaling, load=None):
     """Open a project whose peak needs 20 replicas of the application alone."""
     settings = None if scaling is None else ReplicaSettings(num_gpus=1, scaling=scaling)
-    monkeypatch.setattr(replica_settings, "_read_from_cluster", lambda _: settings)
+    monkeypatch.setattr(stage, "_read_from_cluster", lambda _: settings)
 
     promise = {"accuracy": "within 3% of large", "p99": "60 s", "load": load or {"mean": "1/s", "peak": "3/s"}}
     timings = TIMINGS | {"large": {"replica": {1: "4 s"}}}

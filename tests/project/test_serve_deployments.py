@@ -22,7 +22,7 @@ from coe.members.runners import deployment_runner
 from coe.members.shorthand import member_from
 from coe.placement.deployment_evidence import with_deployment_timings
 from coe.placement.evidence import ServedTraffic
-from coe.project.stages import replica_settings
+from coe.project.stages import deployments as stage
 from coe.project.stages.deployments import Deployments
 from coe.project.stages.observations import store_observations
 from coe.project.stages.stored_baseline import baseline_solver
@@ -86,7 +86,7 @@ def application(monkeypatch):
     monkeypatch.setattr(deployment_runner, "import_path", lambda *_: connect)
     monkeypatch.setattr(deployment_runner, "time", fake)
     monkeypatch.setattr(Deployments, "can_compare_with_log", Deployments.is_approved)
-    monkeypatch.setattr(replica_settings, "_read_from_cluster", lambda _: fake.settings)
+    monkeypatch.setattr(stage, "_read_from_cluster", lambda _: fake.settings)
     return fake
 
 

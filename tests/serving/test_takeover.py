@@ -12,8 +12,8 @@ from coe.serving.cluster.labels import NODE_TYPE_LABEL
 from coe.serving.cluster.pending import DeploymentState
 from coe.serving.cluster.private_api import GetClusterStatusReply
 from coe.serving.cluster_snapshot import ClusterSnapshot
+from coe.serving.cluster_watch import Shortages
 from coe.serving.pending_alerts import MIN_WAIT_S, PendingAlerts
-from coe.serving.shortages import Shortages
 from coe.serving.takeover import MAX_IDLE_S, Progress, Takeover, takeover_of
 from coe.types import Scaling
 from coe.types.plan_parts import Standby

@@ -9,18 +9,20 @@ from __future__ import annotations
 import dataclasses
 import os
 import shlex
-from collections.abc import Iterator, Mapping
-from contextlib import ExitStack
+from collections.abc import Collection, Iterator, Mapping
+from contextlib import ExitStack, suppress
 from typing import Any
 
 from coe.cost import machines
 from coe.deploy.build import header
 from coe.deploy.flow import stop_conflicts
+from coe.deploy.http_proxy import proxy_of, running_proxy
 from coe.deploy.package_reuse import reuse_packages, running_envs, submitted_envs, with_kept_envs
 from coe.deploy.services.deployable import Deployable, missing_data
+from coe.deploy.services.deployed_files import has_file_record
 from coe.deploy.services.deployment_record import RECORD_FILE
 from coe.deploy.services.foreground import find_foreground
-from coe.deploy.services.identity import Intent, resolve_service
+from coe.deploy.services.identity import Identity, Intent, resolve_service, stated_route
 from coe.deploy.services.other_applications import announce_update, find_place
 from coe.deploy.services.project import ClassifierProject
 from coe.deploy.services.rollout import (
@@ -38,28 +40,30 @@ from coe.deploy.services.shared_serve import join_serve
 from coe.deploy.services.stop_requests import locked_ahead
 from coe.deploy.up.deployment import Deployment, fit, locked_service, package
 from coe.deploy.up.entrance import Entrance
-from coe.deploy.up.kept_settings import keep_proxy_options, kept_keys, route_for
 from coe.deploy.up.other_entrances import switch_in_place
 from coe.deploy.up.rollback import release_to_deploy
 from coe.deploy.up.serve_config import project_serve_config
 from coe.deploy.up.target_nodes import Target
 from coe.deploy.up.this_machine import local_fleet, plan_for_new_nodes, stop_nodes_with_other_gpus
-from coe.errors import Command, InvalidInput, Problem, Unavailable, command_application
+from coe.errors import CoeError, Command, InvalidInput, Problem, Unavailable, command_application
 from coe.io.storage import files
 from coe.io.web.tokens import TokenList
 from coe.members.base import make_runner
 from coe.members.deployment_entry import running_applications
 from coe.project.cluster_choice import check_cluster_choice, recall_service
 from coe.project.code_packages import forget_packages
-from coe.project.file import FILE
+from coe.project.file import FILE, read_kept_settings
 from coe.project.folder import Notify, ProjectFolder, locked
-from coe.project.history import pin_notice
+from coe.project.history import pin_notice, read_history
 from coe.project.kind import Switch
 from coe.project.layout import STATE
+from coe.project.release_files import stored_path
 from coe.project.running import RunningService, Where, running
 from coe.serving.cluster import node_notes, service
 from coe.serving.cluster.connection import connected
 from coe.types import Fleet, Plan
+
+KEYS = frozenset({"route_prefix", "host", "port"})
 
 
 def up(
@@ -322,3 +326,43 @@ def _planned_nodes(plan: Plan) -> Fleet:
         if node.offer.node_type in counts
     )
     return fleet.model_copy(update={"nodes": nodes})
+
+
+def kept_keys(project: ProjectFolder, identity: Identity, served: Plan | None) -> frozenset[str]:
+    """Return the keys of `service` whose running values stay. One that this folder has removed gets its default."""
+    if served is None or identity.served is None or not identity.service.cluster:
+        return frozenset()
+
+    stated = set(project.file.service.model_fields_set)
+    if has_file_record(project, served):
+        for release in read_history(project.cache, is_local=False).releases[-1:]:
+            with suppress(CoeError, OSError):  # another clone has deployed it
+                kept = read_kept_settings(stored_path(project.cache, release.files[FILE]))
+                stated |= kept.service.model_fields_set
+    return KEYS - stated
+
+
+def route_for(project: ProjectFolder, identity: Identity, kept: Collection[str]) -> str | None:
+    """Return the route prefix to deploy at, or None for the running one."""
+    if "route_prefix" in kept or identity.keeps_route_from(stated_route(project)):
+        return None
+
+    # The project's route is that of its first service, even while that is stopped.
+    service = identity.service
+    if service.is_additional and not service.has_default_name:
+        return f"/{service.application}" if identity.served is None else None
+    return project.file.service.route_prefix
+
+
+def keep_proxy_options(project: ProjectFolder, config: dict[str, Any], kept: Collection[str]) -> None:
+    """Write the running host and port into a Serve config, unless that would expose or hide the service."""
+    proxy = running_proxy() if kept else None
+    if proxy is None or not proxy.is_enabled:
+        return
+
+    if "port" in kept:
+        config["http_options"]["port"] = proxy.port
+
+    is_unsuitable = project.file.service.access.is_local if proxy.is_exposed else proxy_of(config).is_exposed
+    if "host" in kept and not is_unsuitable:
+        config["http_options"]["host"] = proxy.host

@@ -4,23 +4,26 @@ from __future__ import annotations
 
 import os
 import random
+import re
 import secrets
 import signal
 import socket
 import subprocess
 import sys
+import threading
 import time
+from collections import deque
 from collections.abc import Callable, Iterator
 from pathlib import Path
+from typing import IO
 
+import httpx
 import psutil
 
 from coe.errors import Unavailable
 from coe.members.servers.command import SERVERS_FOLDER, Command
 from coe.members.servers.gpus import VISIBLE_ENV, given_cards
-from coe.members.servers.output import Output
 from coe.members.servers.ports import listed_ports
-from coe.members.servers.probe import Probe, token_counters
 from coe.members.servers.processes import MARK_ENV, ProcessTree
 from coe.members.servers.status import Endpoint, State
 from coe.types import FrozenModel
@@ -36,6 +39,34 @@ PROBED_AFTER, SILENT_AFTER = 1 / 12, 1 / 4
 """Parts of `stall_s` without a token: after 10 s of 120 it is asked for one, and after 30 s others get its requests."""
 BUSY_CORES, BUSY_BYTES_PER_S, DOWNLOAD_BYTES_PER_S = 0.05, 20e3, 1e6
 """The least use of processor, files and network that counts as work while a server starts."""
+
+KEPT, SHOWN, LONGEST_LINE = 300, 12, 4000
+_CONTROL = re.compile(r"\x1b\[[0-9;?]*[A-Za-z]|[\x00-\x08\x0a-\x1f\x7f]")
+_OUR_REQUEST = re.compile(r"(GET|POST) /v1/")
+_REMEDIES = {
+    r"gated repo|GatedRepoError|model is private or does not exist": (
+        "The model is gated: accept its license on the Hugging Face Hub, and set HF_TOKEN before Ray starts"
+    ),
+    r"RepositoryNotFoundError|not a valid model identifier": (
+        "The model was not found on the Hugging Face Hub: check its name and, if it is private, set HF_TOKEN before Ray starts"
+    ),
+    r"couldn't connect to|LocalEntryNotFoundError|name resolution|Could not (resolve|establish)|Network is unreachable"
+    r"|httpx2?\.Connect(Error|Timeout)": (
+        "The Hugging Face Hub is unreachable from that node: set HTTPS_PROXY or HF_ENDPOINT in the model's `env`, "
+        "or use a local folder with the weights"
+    ),
+    r"out of memory|No available memory|less than desired GPU memory|available KV cache memory": (
+        "The model does not fit in memory: give it more `gpus` or a shorter context (--max-model-len)"
+    ),
+    r"chat.template": "The model needs a chat template: use its instruction-tuned version, or add --chat-template",
+}
+
+METRICS_S = 2.0
+_COUNTER = re.compile(
+    r"^(?:vllm:(?:iteration_tokens_total_sum|generation_tokens_total)|sglang:(?:realtime|generation)_tokens_total"
+    r"|llamacpp:n_decode_total)(?:\{.*\})? +([0-9.]+(?:[eE][+-]?\d+)?)",
+    re.MULTILINE,
+)
 
 
 class ServerSpec(FrozenModel):
@@ -237,3 +268,89 @@ def _is_free(host: str, port: int) -> bool:
     except OSError:
         return False
     return True
+
+
+class Output:
+    """The reader of a server's output. A progress bar that rewrites its line gives a line each time."""
+
+    def __init__(self, stream: IO[str], key: str, log: Callable[[str], None]) -> None:
+        """key: is hidden, since servers print their arguments.   log: gets each line."""
+        self.news = 0
+        """The number of lines that were no repetition, and not about a request."""
+        self._lines: deque[str] = deque(maxlen=KEPT)
+        self._reading = threading.Thread(target=self._read, args=(stream, key, log), daemon=True)
+        self._reading.start()
+
+    def _read(self, stream: IO[str], key: str, log: Callable[[str], None]) -> None:
+        with stream:
+            while text := stream.readline(LONGEST_LINE):
+                line = _CONTROL.sub("", text).replace(key, "***").rstrip()
+                if line and "GET /metrics" not in line:
+                    log(line)
+                    if line not in self._lines and not _OUR_REQUEST.search(line):
+                        self._lines.append(line)
+                        self.news += 1
+
+    @property
+    def last_line(self) -> str:
+        """The latest line, short enough for a terminal."""
+        return self._lines[-1][:160] if self._lines else ""
+
+    def explained(self, failure: str) -> str:
+        """A failure of a server that has ended, with the remedy where one is known, and the last lines."""
+        self._reading.join(2.0)
+        lines = list(self._lines)
+        errors = "\n".join([failure, *(line for line in lines if re.search("(?i)error|fail|cannot", line))])
+        remedy = next((f" {remedy}." for sign, remedy in _REMEDIES.items() if re.search(sign, errors)), "")
+        last = "".join(f"\n  | {line[:300]}" for line in lines[-SHOWN:])
+        return f"{failure}.{remedy} {f'Last output:{last}' if last else 'It produced no output.'}"
+
+
+class Probe(threading.Thread):
+    """A request for one token. It waits as long as the server lives, since it may stand behind many others."""
+
+    def __init__(self, endpoint: Endpoint) -> None:
+        super().__init__(daemon=True)
+        self.endpoint = endpoint
+        """With the server's own name for its model, where it has refused the given one."""
+        self.has_token, self.status, self.reply = False, 0, ""
+        self.start()
+
+    def run(self) -> None:
+        """Ask, and keep the result."""
+        try:
+            with _client(self.endpoint, None) as client:
+                self._ask(client)
+                if self.status in (400, 404):
+                    (only,) = client.get(f"{self.endpoint.url}/models").json()["data"]
+                    self.endpoint = self.endpoint.model_copy(update={"served_as": str(only["id"])})
+                    self._ask(client)
+        except (httpx.HTTPError, ValueError, LookupError, TypeError) as error:
+            self.reply = self.reply or str(error)
+
+    def _ask(self, client: httpx.Client) -> None:
+        request = {"model": self.endpoint.served_as, "messages": [{"role": "user", "content": "Hi"}], "max_tokens": 1}
+        response = client.post(f"{self.endpoint.url}/chat/completions", json=request)
+        self.status = response.status_code
+        self.reply = f"HTTP {self.status} {' '.join(response.text.split())[:300]}"
+        self.has_token = self.status == 200 and bool(response.json()["choices"])
+
+    @property
+    def is_refused(self) -> bool:
+        """True for a response that waiting will not change. Servers that load or are busy say 503 or 429."""
+        return not self.has_token and self.status not in (0, 408, 425, 429, 500, 502, 503, 504)
+
+
+def token_counters(endpoint: Endpoint) -> list[str]:
+    """The counters in a server's metrics that grow while it generates; empty where it has none, or does not respond."""
+    try:
+        with _client(endpoint, METRICS_S) as client:
+            return _COUNTER.findall(client.get(f"{endpoint.url.removesuffix('/v1')}/metrics").text)
+    except httpx.HTTPError:
+        return []
+
+
+def _client(endpoint: Endpoint, timeout_s: float | None) -> httpx.Client:
+    """A client for plain HTTP on this machine: without a proxy, and without the time that certificates take to load."""
+    headers = {"authorization": f"Bearer {endpoint.key}"}
+    return httpx.Client(headers=headers, timeout=timeout_s, trust_env=False, verify=False)

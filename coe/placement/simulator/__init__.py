@@ -5,7 +5,7 @@
 `compiled_run`      runs a plan on `compiled_engine`: millions of queries in seconds, where machines never fail
 `router_run`        runs a plan on the router's own code: failures, scaling, audits
 `service`           the parts of such a run: `routers`, `members` on their `stations`, `machines`, a `journal`
-`autoscaling`       adds and removes its replicas and nodes, starting from the `initial_fleet`
+`autoscaling`       adds and removes its replicas and nodes
 `month`             replays a month of load on a plan, in steps
 `late_queries`      measures a fleet's share of late queries at several utilizations
 `verify`            checks a plan's latency SLO at its load

@@ -22,15 +22,17 @@ from coe.placement.plan_changes import describe_risk, is_needless, missing_evide
 from coe.placement.request import PlanRequest
 from coe.placement.schedule import schedule
 from coe.placement.stored_timings import shows_throughput
-from coe.project.check.evidence_tips import trial_notes
+from coe.placement.trials import FAST_END, PromisingType, can_be_tried, promising_type, untried_type
 from coe.project.check.plan_text import node_list
 from coe.project.check.served_version import changed_files, changed_models
 from coe.project.folder import ProjectFolder
 from coe.project.load.settings import LEDGER
 from coe.project.served_plan import last_served
 from coe.project.stages.pipeline import Stages
+from coe.project.stages.plans import Plans
 from coe.project.stages.stored_results import stored_advice
-from coe.types import Placement, Plan, Profiles
+from coe.project.stages.trial import describe_rent
+from coe.types import Offer, Placement, Plan, Profiles
 from coe.types.base import significant
 from coe.types.notes import Note
 from coe.types.observations import BatchCurve, ObservedTiming
@@ -263,3 +265,36 @@ def _contradictions(stages: Stages, plan: Plan, request: PlanRequest) -> Iterato
         f"The plan obeys `timings`, but the service measured that {', and '.join(contradicted)}. With the measured "
         f"times, {outcome}. To use them, remove those entries from `timings`, and run {Command('check')}.",
     )
+
+
+def trial_notes(plans: Plans, plan: Plan, request: PlanRequest) -> Iterator[Note]:
+    """Quote the trial of a new or promising type. Before any measurement, every type would look promising."""
+    if request.is_hypothetical or plan.observations is None or not plan.observations.timings:
+        return
+
+    estimates = plans.timings.uncorrected_profiles()
+    running = last_served(plans.project.cache)
+    if running is not None and not is_stand_in(running) and (name := untried_type(plan, running, estimates)):
+        risk = f"The new plan moves a model to {name}, where it has not been measured and may miss the SLO."
+        remedy = f"Add such a node, and run: {Command('plan', '--measure', 'ADDRESS')}"
+        if can_be_tried(plan.offer(name), running):
+            remedy = _quote(plan.offer(name))
+        yield Note("promising_gpu", f"{risk} {remedy}")
+        return
+
+    search = partial(promising_type, plan, request, estimates)
+    found = stored_advice(plans.project, "promising-type", PromisingType | None, request, search, plan, estimates)
+    if found is None:
+        return
+
+    offer = request.prices.offer(found.node_type)
+    yield Note(
+        "promising_gpu",
+        f"{offer.accelerator} has not been measured. At {FAST_END:g}x its estimated time, it could save "
+        f"{found.saving:.0%}. {_quote(offer)}",
+    )
+
+
+def _quote(offer: Offer) -> str:
+    command = Command("plan", "--measure", "ADDRESS", "--trial", offer.node_type)
+    return f"A trial rents {describe_rent(offer)}: {command}"

@@ -9,6 +9,8 @@ from collections.abc import Callable, Iterator
 from contextlib import ExitStack
 from dataclasses import replace
 
+import numpy as np
+
 from coe.deploy.services.project import ClassifierProject
 from coe.errors import CannotCertify, TooManyFailures, Unavailable
 from coe.ledger.report.jobs import Estimate, JobBill
@@ -22,7 +24,7 @@ from coe.project.history import pin_notice
 from coe.project.refutation import live_evidence
 from coe.project.stages.long_texts import long_row_notes, uncertified_row_notes
 from coe.project.stages.prompted_models import reply_warnings
-from coe.scoring.jobs.abandoned_batches import collect_abandoned_batches
+from coe.scoring.batch_api import BatchApi
 from coe.scoring.jobs.backends import Backends
 from coe.scoring.jobs.consent import Consent
 from coe.scoring.jobs.execution import JobExecutor
@@ -36,6 +38,7 @@ from coe.scoring.jobs.table_notes import TableNotes
 from coe.scoring.passes import PassRunner
 from coe.scoring.result_file import ResultFile
 from coe.scoring.source import TableSource
+from coe.scoring.store import OutputStore, Scores
 from coe.types import Plan, Pool
 
 
@@ -207,3 +210,36 @@ def _goal_key(scoring: ScoringProject, plan: Plan | None, options: ScoreOptions)
     if options.parts:
         goal += " parts"
     return f"{goal} {scoring.id_columns}"
+
+
+def collect_abandoned_batches(backends: Backends) -> None:
+    """Put the answers of those batches that have ended into the cache. This job is billed for them."""
+    for member in backends.pool.members:
+        if backends.is_hosted(member.name):
+            for store in backends.state.stores_of_other_tables(member):
+                _collect(backends, member.name, store)
+
+
+def _collect(backends: Backends, model: str, store: OutputStore) -> None:
+    pending = store.pending_batches()
+    if not pending:
+        return
+
+    def on_stored(scores: Scores, api: str) -> None:
+        backends.runner.meter.record_task(model, api, None, scores)
+
+    # The other table is gone, so a lost batch is priced as typical requests.
+    hosted = backends.hosted(model)
+    n_rows = 1 + max(int(rows.max()) for rows in pending.values())
+    request_bytes = np.broadcast_to(np.uint32(hosted.pricer.mean_request_bytes), n_rows)
+    try:
+        BatchApi(hosted, store, request_bytes, on_stored, backends.notify).collect_ended()
+    except Unavailable as error:
+        backends.notify(f"The batches of an earlier job were not collected ({error}).")
+        return
+
+    if n_open := sum(map(len, store.pending_batches().values())):
+        backends.notify(
+            f"An earlier job still has {n_open:,} requests to {model} in open batches. "
+            "Wait until they have ended, or those in this table are paid twice."
+        )

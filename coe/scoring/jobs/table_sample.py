@@ -2,27 +2,32 @@
 
 from __future__ import annotations
 
+import re
 from collections.abc import Callable, Iterable, Sequence
 from dataclasses import replace
 from functools import cached_property
 from pathlib import Path
+from typing import Any
 
 import numpy as np
+import pyarrow as arrow
 
 from coe.errors import InvalidInput, Problem
+from coe.io.data.arrow_columns import is_arrow_column
 from coe.io.data.dataset import DataSet, DataSummary
+from coe.io.data.empty_columns import EmptyCells
 from coe.io.data.formats import ITEM_IDS, rows_from_columns
 from coe.io.data.groups import names_id
 from coe.io.data.item_column import ModelInputs
 from coe.io.data.label_column import CERTAIN, few
 from coe.io.data.labels import spelled
-from coe.io.data.records import PLACEHOLDERS, column_name, is_gap
+from coe.io.data.parts import RawBlock
+from coe.io.data.records import GAPS, PLACEHOLDERS, column_name, is_gap
 from coe.io.data.rows import Rows
 from coe.io.data.table import Table
 from coe.project.folder import ProjectFolder, location
 from coe.project.stages.inputs import data_settings, models_read_image_files
 from coe.project.stages.model_inputs import ColumnNames, columns_of_models, model_inputs
-from coe.scoring.column_summary import ColumnSummary
 from coe.scoring.id_columns import FILE_COLUMN, IdColumn
 from coe.scoring.jobs.column_order import saved_orders, sort_like
 from coe.scoring.passes import check_failure_rate
@@ -33,6 +38,8 @@ from coe.types.pool import Column
 MAX_SAMPLE_ROWS = 1000
 """The columns' types are inferred from at most this many rows."""
 _COLUMN_HINT = "If no model reads that column, name those that they do read with --column"
+
+_FRACTION = re.compile(r"^ *[-+]?\d*[.,]\d*[1-9]\d*([eE][-+]?\d+)? *$", re.MULTILINE)
 
 
 class TableSample:
@@ -261,3 +268,58 @@ def _complete_rows(table: Table) -> Table:
         else:
             is_complete &= [not is_gap(cell) for cell in cells]
     return rows_of(table, np.flatnonzero(is_complete))
+
+
+class ColumnSummary:
+    """The missing values and fractions in a column of the whole table, which is added block by block."""
+
+    def __init__(self, name: str) -> None:
+        self.empty_cells = EmptyCells(name)
+        self._name = name
+        self._placeholders: set[str] = set()
+        self._has_nulls = False
+        self._has_fractions = False
+
+    def add(self, block: RawBlock) -> None:
+        """Take the next rows into account."""
+        placeholders = block.placeholders(self._name)
+        self._placeholders |= placeholders
+
+        is_complete = block.is_csv and not placeholders
+        is_empty = np.zeros(block.n_rows, dtype=np.bool_) if is_complete else block.is_empty(self._name)
+        self.empty_cells.add(is_empty, block.place)
+
+        self._has_nulls = self._has_nulls or (bool(is_empty.any()) and block.has_nulls(self._name))
+        self._has_fractions = self._has_fractions or _has_fractions(block, self._name)
+
+    def allow_missing_values(self, column: Column) -> Column:
+        """Return a column that was inferred from a sample, with the missing values of the whole table."""
+        placeholders = self._placeholders
+        if not placeholders and not self._has_nulls:
+            return column
+
+        if placeholders and column.type not in ("int64", "float64"):
+            placeholders = placeholders & GAPS  # outside of numbers, the other placeholders may be real values
+            if not placeholders:
+                return column
+        return column.model_copy(update={"has_gaps": True, "gaps": tuple(sorted({*column.gaps, *placeholders}))})
+
+    def allow_fractions(self, column: Column) -> Column:
+        """Return a column that was inferred from a sample, as floats if its integers turn into fractions elsewhere."""
+        if column.type == "int64" and self._has_fractions:
+            return column.model_copy(update={"type": "float64", "digits": 0})
+        return column
+
+
+def _has_fractions(block: RawBlock, name: str) -> bool:
+    values: Any = block.columns[name]
+    if is_arrow_column(values):
+        return bool(arrow.types.is_floating(values.type) or (arrow.types.is_decimal(values.type) and values.type.scale))
+    if isinstance(values, np.ndarray):
+        return bool(values.dtype.kind == "f")
+
+    if block.is_csv:
+        text = "\n".join(values)
+        separator = "," if name in block.decimal_commas else "."
+        return separator in text and _FRACTION.search(text) is not None
+    return float in set(map(type, values)) and any(type(value) is float and value % 1 > 0 for value in values)

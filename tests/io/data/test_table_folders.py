@@ -12,7 +12,7 @@ from pyarrow import parquet
 from coe.errors import InvalidInput
 from coe.io.data.dataset import read_data
 from coe.io.data.table_files import parts_by_content, read_frame, read_table
-from coe.scoring.column_summary import ColumnSummary
+from coe.scoring.jobs.table_sample import ColumnSummary
 from coe.scoring.source import TableSource
 
 pytestmark = pytest.mark.slow

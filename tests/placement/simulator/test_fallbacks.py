@@ -28,7 +28,7 @@ from coe.serving.cluster.autoscaler import AutoscalerState, GroupState
 from coe.serving.cluster.node_groups import node_groups
 from coe.serving.cluster.pending import DeploymentState
 from coe.serving.cluster_snapshot import ClusterSnapshot
-from coe.serving.shortages import Shortages
+from coe.serving.cluster_watch import Shortages
 from coe.types import Plan
 from coe.types.records import NodeSpan
 from coe.types.scenarios import Failures, NodeLoss, Scaling, Scenario, Shortage, Slowdown

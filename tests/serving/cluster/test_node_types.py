@@ -16,8 +16,8 @@ from coe.deploy.manifests.provider_names import device_resource
 from coe.members.devices.assignment import Device
 from coe.serving.cluster.node_types import declared_offers, offers_by_label
 from coe.serving.cluster.nodes import living, possible_offers, relative_size, with_shared_gpus_marked
-from coe.serving.device_alert import device_alert
 from coe.serving.inventory import own_gpu_model
+from coe.serving.member import device_alert
 from coe.types import Placement
 from coe.types.kubernetes import KubernetesSettings
 from tests.serving.cluster.nodes_case import node
