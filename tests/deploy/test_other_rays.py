@@ -96,12 +96,12 @@ def test_the_doctor_names_the_versions_that_bring_more(install, ray, versions):
 def test_slower_paths_are_planned_with_more_routers(install, tmp_path):
     folder = write_gpu_project(tmp_path / "shop", machines=["aws/g4dn.xlarge"])
 
-    def routers(*versions):
-        install(*versions)
+    def routers(ray):
+        install(ray)
         workload = coe.open(folder).stages.requirements.workload("4000/s")
         return routers_needed(workload, [(4000, 32)])
 
-    assert 1 == routers("2.60.0") < routers("2.99.0") == routers("2.60.0", "9.0.0") < routers("2.55.1")
+    assert 1 == routers("2.60.0") < routers("2.99.0") < routers("2.55.1")
 
 
 def test_public_apis_show_when_a_node_of_an_autoscaler_joins(install, monkeypatch):

@@ -29,6 +29,7 @@ _CATEGORY_WORDS = frozenset(
 )
 _NUMBER_WORDS = _ID_WORDS | {"code", "hash", "key", "name", "nbr", "no", "nr", "num", "number"}
 _CODE = re.compile(r"[A-Za-z]+[-_ ]?\d{2,}|(?=.*[a-fA-F])[0-9a-fA-F-]{16,}|\S+@\S+")
+_MEASUREMENT = re.compile(r"-?\d\.\d{5,}")
 _INTEGER_AS_FLOAT = re.compile(r"(-?\d+)\.0*")
 
 
@@ -99,7 +100,7 @@ def repeated_id(column: str, cells: Cells, rows: IntArray, labels: IntArray) -> 
     ids = _spelled(cells)[rows]
     ids, labels = ids[ids != ""], labels[ids != ""]
     values = set(ids.tolist())
-    if not 1 < len(values) <= (1 - MIN_REPEATED) * len(ids):
+    if not 1 < len(values) <= (1 - MIN_REPEATED) * len(ids) or any(map(_MEASUREMENT.fullmatch, values)):
         return None
     if len(values) == len(set(labels.tolist())) == len(set(zip(ids.tolist(), labels.tolist(), strict=True))):
         return None  # the labels once more, as in `label_id`

@@ -22,7 +22,7 @@ spec:
     http_options:
       host: 0.0.0.0
       port: 8000
-      request_timeout_s: 10.0
+      request_timeout_s: 1200.0
     applications:
     - name: coe
       route_prefix: /
@@ -272,7 +272,7 @@ spec:
             coe.dev/service: example
             coe.dev/rayservice: example
             coe_project: example
-            coe.dev/revision: r289182edeb1d
+            coe.dev/revision: r41d5d14ea621
         spec:
           containers:
           - name: ray-head
@@ -323,6 +323,7 @@ spec:
             - name: tokens
               mountPath: /home/ray/access
               readOnly: true
+          enableServiceLinks: false
           volumes:
           - name: tokens
             secret:
@@ -407,6 +408,7 @@ spec:
             - name: tokens
               mountPath: /home/ray/access
               readOnly: true
+          enableServiceLinks: false
           volumes:
           - name: tokens
             secret:
@@ -494,6 +496,7 @@ spec:
             - name: tokens
               mountPath: /home/ray/access
               readOnly: true
+          enableServiceLinks: false
           volumes:
           - name: tokens
             secret:

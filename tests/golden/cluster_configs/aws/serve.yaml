@@ -19,7 +19,7 @@ proxy_location: HeadOnly
 http_options:
   host: 127.0.0.1
   port: 8000
-  request_timeout_s: 10.0
+  request_timeout_s: 1200.0
 applications:
 - name: coe
   route_prefix: /

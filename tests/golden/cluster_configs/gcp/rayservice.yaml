@@ -22,7 +22,7 @@ spec:
     http_options:
       host: 0.0.0.0
       port: 8000
-      request_timeout_s: 10.0
+      request_timeout_s: 1200.0
     applications:
     - name: coe
       route_prefix: /
@@ -273,7 +273,7 @@ spec:
             coe.dev/service: example
             coe.dev/rayservice: example
             coe_project: example
-            coe.dev/revision: r8c8a1cc54dd9
+            coe.dev/revision: rac2cd55724e6
         spec:
           containers:
           - name: ray-head
@@ -324,6 +324,7 @@ spec:
             - name: tokens
               mountPath: /home/ray/access
               readOnly: true
+          enableServiceLinks: false
           volumes:
           - name: tokens
             secret:
@@ -406,6 +407,7 @@ spec:
             - name: tokens
               mountPath: /home/ray/access
               readOnly: true
+          enableServiceLinks: false
           volumes:
           - name: tokens
             secret:
@@ -495,6 +497,7 @@ spec:
             - name: tokens
               mountPath: /home/ray/access
               readOnly: true
+          enableServiceLinks: false
           volumes:
           - name: tokens
             secret:
