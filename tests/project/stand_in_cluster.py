@@ -21,6 +21,7 @@ from coe.deploy.up import deployment, other_entrances, replanned, up, verificati
 from coe.deploy.up.target_nodes import Target
 from coe.errors import Unavailable
 from coe.opening import kind_of
+from coe.project import code_packages
 from coe.serving.cluster import applications, connection, node_notes, reachability, served_plans, service
 from coe.serving.cluster.nodes import AnyNode
 from coe.types import Plan
@@ -96,7 +97,8 @@ class StandInCluster:
                 "self_check_alerts": lambda *_: [],
                 "wait_for_hung_replicas": lambda *_: None,
             },
-            rollout: {"upload": self.upload, "start_serve": self._start_serve},
+            code_packages: {"upload": self.upload},
+            rollout: {"start_serve": self._start_serve},
         }
         for module, functions in stand_ins.items():
             for name, function in functions.items():

@@ -103,8 +103,10 @@ def detect_format(file: DataFile) -> Format | None:
             return None
         raise InvalidInput(Problem(file.path, "cannot be read", str(error))) from None
 
-    text = head.decode(json.detect_encoding(head), errors="replace")
-    if "\0" not in text and not head.startswith(b"PAR1\x15"):
+    encoding = json.detect_encoding(head)
+    text = head.decode(encoding, errors="replace")
+    is_guessed = encoding.endswith(("-be", "-le"))  # from null bytes, which binary files have too
+    if not is_guessed and "\0" not in text and not head.startswith(b"PAR1\x15"):
         return _detect_text_format(text, ending)
 
     for signature, binary_format in _SIGNATURES.items():

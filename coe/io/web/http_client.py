@@ -10,6 +10,7 @@ import asyncio
 import errno
 import ssl
 from collections.abc import AsyncIterable, AsyncIterator, Sequence
+from contextlib import suppress
 from urllib.request import getproxies, proxy_bypass
 
 import aiohttp
@@ -127,13 +128,15 @@ class HttpConnectionPool:
             self._session = self._open_session()
 
         connect_s = min(CONNECT_S, timeout_s)
+        deadline = asyncio.timeout(connect_s + timeout_s)  # `sock_read` starts only after the upload
+        upload = None if isinstance(body, bytes) else _Upload(body, deadline, timeout_s)
         try:
-            async with asyncio.timeout(connect_s + timeout_s) as deadline:  # `sock_read` starts only after the upload
+            async with deadline:
                 response = await self._session.request(
                     method.decode(),
                     URL(f"{self._origin}{target.decode('latin-1')}", encoded=True),
                     headers=[(name.decode(), value.decode(errors="replace")) for name, value in headers],
-                    data=(body or None) if isinstance(body, bytes) else _postponing(deadline, timeout_s, body),
+                    data=upload or body or None,
                     allow_redirects=False,
                     proxy=self._proxy,
                     timeout=aiohttp.ClientTimeout(connect=connect_s, sock_read=timeout_s),
@@ -143,6 +146,8 @@ class HttpConnectionPool:
         except (aiohttp.ClientConnectorError, aiohttp.ClientHttpProxyError) as error:
             raise ConnectionLost(self._why_unconnected(error), may_have_arrived=False) from None
         except _FAILURES as error:
+            if upload is not None and upload.error is not None:
+                raise upload.error from None
             raise _broken_exchange(error, timeout_s) from None
 
         self._has_connected = True
@@ -192,14 +197,34 @@ def proxy_of(host: str) -> URL | None:
     return URL(named if "://" in named else f"http://{named}")
 
 
-async def _postponing(deadline: asyncio.Timeout, timeout_s: float, body: AsyncIterable[bytes]) -> AsyncIterator[bytes]:
-    """Yield the pieces of an upload, each of which postpones the deadline of the response."""
-    async for chunk in body:
+class _Upload:
+    """A request body that is still arriving. Each of its pieces postpones the deadline of the response.
+
+    Attributes:
+        error: What the body's source has raised, which aiohttp would report as a fault of the connection.
+    """
+
+    def __init__(self, body: AsyncIterable[bytes], deadline: asyncio.Timeout, timeout_s: float) -> None:
+        self.error: BaseException | None = None
+        self._body = body
+        self._deadline = deadline
+        self._timeout_s = timeout_s
+
+    async def __aiter__(self) -> AsyncIterator[bytes]:
         try:
-            deadline.reschedule(asyncio.get_running_loop().time() + timeout_s)
-        except RuntimeError:  # the server has responded early
-            raise ConnectionAbortedError from None
-        yield chunk
+            async for chunk in self._body:
+                self._expire_in(self._timeout_s)
+                yield chunk
+        except (Exception, asyncio.CancelledError) as error:
+            task = asyncio.current_task()
+            if task is not None and not task.cancelling():  # aiohttp cancels the upload if the connection breaks
+                self.error = error
+                self._expire_in(0.0)
+            raise
+
+    def _expire_in(self, seconds: float) -> None:
+        with suppress(RuntimeError):  # the server has responded early
+            self._deadline.reschedule(asyncio.get_running_loop().time() + seconds)
 
 
 def _broken_exchange(error: Exception, timeout_s: float) -> ConnectionLost:

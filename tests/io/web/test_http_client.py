@@ -193,3 +193,14 @@ def test_a_silent_server_times_out():
 
     assert isinstance(error, TimedOut)
     assert error.may_have_arrived
+
+
+@pytest.mark.parametrize("error", [LookupError, asyncio.CancelledError])
+def test_a_failing_upload_is_not_blamed_on_the_server(error):
+    async def body():
+        yield b"a"
+        await asyncio.sleep(0.01)
+        raise error
+
+    with pytest.raises(error):
+        exchange(b"", body=body())
