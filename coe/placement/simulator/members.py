@@ -68,6 +68,10 @@ class Members:
         """The station that computes its calls."""
         return self._stations[placement.deployment]
 
+    def has_started(self, call: asyncio.Future[MemberReply]) -> bool:
+        """Return False if a call waits for a replica."""
+        return not any(call in station.unstarted for station in self._stations.values())
+
     def running_replicas(self, deployment: str) -> int:
         """Return the number of a deployment's replicas that take calls."""
         return sum(replica.is_up and not replica.is_leaving for replica in self._stations[deployment].replicas)

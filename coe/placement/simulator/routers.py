@@ -74,6 +74,7 @@ class SimulatedRouter:
             item_length=None if sizes is None else lambda item: int(sizes.lengths[item[0]]),
             mean_length=mean_length(plan),
             call=self._call,
+            on_overdue=self._members.has_started,
             clock=clock,
             record=write if account is None else account.record,
             on_batch_start=journal.note_batch,

@@ -96,6 +96,8 @@ class Station:
         self.under_way = 0
         self.slowdown = 1.0
         """A factor on the duration of all work."""
+        self.unstarted: set[object] = set()
+        """The tasks of the calls that no replica has taken yet."""
         self._work = work
         self._time_slice = time_slice
         self._waiting: deque[tuple[float, asyncio.Future[SimulatedReplica]]] = deque()
@@ -108,10 +110,13 @@ class Station:
     async def call(self, rows: IntArray) -> tuple[float, float, float]:
         """Compute a call about `rows`. Returns mean seconds of waiting and of computation over its parts, and the replica seconds
         used. Raises `ReplicaLost` where a replica dies during the call."""
+        task = asyncio.current_task()
+        self.unstarted.add(task)
         self.under_way += 1
         try:
-            done = await asyncio.gather(*(self._part(p) for p in self._work(rows)), return_exceptions=True)
+            done = await asyncio.gather(*(self._part(p, task) for p in self._work(rows)), return_exceptions=True)
         finally:
+            self.unstarted.discard(task)
             self.under_way -= 1
         for part in done:
             if isinstance(part, BaseException):
@@ -120,10 +125,11 @@ class Station:
         waited, computed, busy = (sum(column) for column in zip(*parts, strict=True))
         return waited / len(parts), computed / len(parts), busy
 
-    async def _part(self, part: ReplicaWork) -> tuple[float, float, float]:
+    async def _part(self, part: ReplicaWork, task: object) -> tuple[float, float, float]:
         loop = asyncio.get_running_loop()
         asked_s = loop.time()
         replica = await self._taken(part.room)
+        self.unstarted.discard(task)
         start_s = loop.time()
         seconds = self.slowdown * part.seconds
         if self._time_slice is None:
