@@ -3,6 +3,7 @@
 from __future__ import annotations
 
 from contextlib import closing
+from functools import partial
 from pathlib import Path
 
 import numpy as np
@@ -21,18 +22,29 @@ MAX_CHANGED_SHARE = 0.01
 """The share of answers that may change beyond rounding. Dynamic quantization moves a few borderline rows."""
 
 
+class _FailsOnRows(InvalidInput):
+    """A model raises an error on some rows, together or alone."""
+
+
 def may_depend_on_batch(member: Member) -> bool:
     """Return whether to test a model. One from the Hub is compared with its pipeline, which runs each row alone."""
     return member.traits.is_local and not member.traits.loads_hub_model and not member.logged
 
 
-def check_batch_effects(member: Member, pool: Pool, folder: Path, x: Batch) -> None:
-    """Load a model, and apply `refuse_batch_effects` to it."""
+def check_batch_effects(member: Member, pool: Pool, folder: Path, x: Batch, *, skips_failures: bool = False) -> None:
+    """Load a model, and apply `refuse_batch_effects` to it. With `skips_failures`, it may fail on some rows."""
     max_change = tolerance(member, on_gpu=False)
 
     with closing(make_runner(member, pool, folder)) as runner:
         runner.load()
-        refuse_batch_effects(model_location(member.name), runner.ask, x, max_change, count_labels(member))
+        test = partial(refuse_batch_effects, model_location(member.name), runner.ask)
+        try:
+            test(x, max_change, count_labels(member))
+        except _FailsOnRows:
+            if not skips_failures:
+                raise
+            if answered_rows := [row for row in range(len(x[:ROWS])) if _answers(runner.ask, x[row : row + 1])]:
+                test(x[answered_rows], max_change, count_labels(member))
 
 
 def refuse_batch_effects(
@@ -68,10 +80,18 @@ def _alone_against_together(where: str, predict: Predict, rows: Batch, n_labels:
         probs, answers = map(np.array, zip(*predict_each(predict, rows), strict=True))
     except Exception as error:  # the user's code may raise anything
         rule = "must accept a batch of any size, as the service will send it single rows"
-        raise InvalidInput(Problem(where, rule, f"{type(error).__name__}: {error}")) from error
+        raise _FailsOnRows(Problem(where, rule, f"{type(error).__name__}: {error}")) from error
 
     changes = output_changes(probs, np.nan_to_num(together.probs), n_labels)
     return changes, answers != answered(together.probs, together.answers)
+
+
+def _answers(predict: Predict, rows: Batch) -> bool:
+    try:
+        predict(rows)
+    except Exception:  # the user's code may raise anything
+        return False
+    return True
 
 
 def _is_random(predict: Predict, rows: Batch) -> bool:

@@ -166,7 +166,7 @@ def _check_reference(backends: Backends, sample: PilotRows) -> None:
     """
     reference = backends.pool.member(backends.state.job.reference)
     if may_depend_on_batch(reference):
-        check_batch_effects(reference, backends.pool, backends.project.folder, sample.shared.x)
+        check_batch_effects(reference, backends.pool, backends.project.folder, sample.shared.x, skips_failures=True)
 
 
 def _long_row_notes(scoring: ScoringProject, pool: Pool, sample: PilotRows) -> Iterator[str]:
