@@ -90,7 +90,11 @@ class StandInCluster:
             reachability: {"_speaks_grpc": lambda address: address in self.clusters},
             Blueprint: {"application": lambda blueprint: blueprint},
             up: {"_is_ready": lambda _: True},
-            deployment: {"choose_target": lambda source, **_: Target(source.plan, AnyNode(), is_local=False)},
+            deployment: {
+                "choose_target": lambda source, **_: Target(source.plan, AnyNode(), is_local=False),
+                "application_details": dict,
+                "read_nodes": list,
+            },
             replanned: {"match_cluster": lambda _: self},
             verification: {
                 "faults": lambda *_: {},
