@@ -31,7 +31,7 @@ pytestmark = [pytest.mark.serving, pytest.mark.long]
 SERVE_DEPLOY = """
 import json, os, sys, time, yaml
 from ray.serve.schema import ServeDeploySchema
-from coe.deploy import applications, connection
+from coe.serving.cluster import applications, connection
 
 connection.connect(os.environ["RAY_ADDRESS"])
 config = yaml.safe_load(open(sys.argv[1]))

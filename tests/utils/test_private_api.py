@@ -220,7 +220,7 @@ def test_a_stopped_long_poll_does_not_call_the_controller():
 import asyncio
 from unittest import mock
 from ray import serve
-from coe.utils import private_api as api
+from coe.serving.cluster import private_api as api
 
 loop = asyncio.new_event_loop()
 before, after = mock.Mock(), mock.Mock()
