@@ -121,7 +121,7 @@ def test_a_load_test_is_the_ledgers_load_only_if_there_were_no_clients(project):
 def test_bench_marks_its_requests(project):
     (request,) = _requests("http://127.0.0.1:1", project.data, [0], token=None)
 
-    assert b"\r\nx-coe-test: 1\r\n" in request
+    assert request.headers == {"x-coe-test": "1"}
 
 
 def test_inputs_that_clients_repeat_stay_in_the_sample(tmp_path):
