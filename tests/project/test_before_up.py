@@ -39,11 +39,14 @@ from tests.support.starter_case import write_quick_starter
 def _no_cluster(monkeypatch: pytest.MonkeyPatch) -> None:
     """Nothing may be started here."""
 
-    def started(*_: object) -> None:
+    def started(*_: object, **__: object) -> None:
         pytest.fail("a cluster was started")
 
     monkeypatch.setattr(local_cluster, "up", started)
+    monkeypatch.setattr(ray, "init", started)
     monkeypatch.setattr(applications, "serve_details", dict)
+    monkeypatch.setattr(deployment, "application_details", dict)
+    monkeypatch.setattr(deployment, "read_nodes", list)
     monkeypatch.delenv("RAY_ADDRESS", raising=False)
 
 
