@@ -37,8 +37,9 @@ from coe.deploy.node_copies import is_same_on_all_nodes
 from coe.deploy.package_reuse import package_digests
 from coe.deploy.run_command import ForegroundApplication, RunCommand, current_command, mount_for_command
 from coe.deploy.services.foreground import record_foreground
-from coe.deploy.services.identity import Identity, Intent, identify_plan
+from coe.deploy.services.identity import Identity, Intent
 from coe.deploy.services.other_applications import announce_start, announce_update, warn_of_second_fleet
+from coe.deploy.services.resolution import identify_plan
 from coe.deploy.user_application import target_application
 from coe.errors import CoeError, Command, InvalidInput, Problem, Unavailable
 from coe.project.folder import ProjectFolder

@@ -8,7 +8,7 @@ SciPy is imported inside functions, because the LLM gateway uses this module and
 from __future__ import annotations
 
 import math
-from collections.abc import Mapping, Sequence
+from collections.abc import Callable, Mapping, Sequence
 from dataclasses import dataclass, replace
 from typing import NamedTuple, Protocol
 
@@ -77,6 +77,16 @@ def route(cascade: Cascade, table: ModelOutputs) -> Routing:
         >>> bool((routing.tier == 0).mean() > 0.5)          # most are answered by the first tier
         True
     """
+    routing = route_through_tiers(cascade, table)
+    if cascade.shadow_of is not None:
+        return _in_shadow_mode(routing, cascade, cascade.shadow_of, table)
+    return routing
+
+
+def route_through_tiers(
+    cascade: Cascade, table: ModelOutputs, before_tier: Callable[[Tier, IntArray], None] = lambda *_: None
+) -> Routing:
+    """Return `route` without shadow mode. `before_tier` gets each tier's items before their votes are read."""
     items = len(table)
     last_index = len(cascade.tiers) - 1
     routing = Routing(
@@ -89,6 +99,10 @@ def route(cascade: Cascade, table: ModelOutputs) -> Routing:
     pending = np.arange(items)
     first_column = 0
     for index, tier in enumerate(cascade.tiers):
+        if not len(pending):
+            break
+
+        before_tier(tier, pending)
         outputs = tier_outputs(cascade, index, table, pending)
         if tier.carry:
             outputs = _with_uncalled_abstaining(cascade, index, outputs, routing.asked[pending])
@@ -107,8 +121,6 @@ def route(cascade: Cascade, table: ModelOutputs) -> Routing:
         routing.degraded[answered] = has_missing_vote(outputs.answers, is_called)[is_answered]
         pending = pending[~is_answered]
 
-    if cascade.shadow_of is not None:
-        return _in_shadow_mode(routing, cascade, cascade.shadow_of, table)
     return routing
 
 

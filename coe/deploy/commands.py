@@ -156,8 +156,7 @@ class Classifiers(ProjectKind):
             return Output(f"{self.results.estimate(is_brief=True).overview(placement)}\n\n{more}")
 
         trade_offs = "\n".join(self._trade_offs(plan).lines())
-        paragraphs = (self.results.estimate().details(), placement, trade_offs, plan.explain(self.results.profiles()))
-        return Output("\n\n".join(filter(None, paragraphs)))
+        return Output(self.results.estimate().details(placement, trade_offs))
 
     def _trade_offs(self, plan: Plan) -> TradeOffs:
         from coe.placement.trade_offs import trade_offs

@@ -3,8 +3,7 @@
 from __future__ import annotations
 
 import copy
-from collections.abc import Iterator, Mapping, Sequence
-from dataclasses import dataclass
+from collections.abc import Mapping, Sequence
 from typing import Any
 
 import numpy as np
@@ -12,31 +11,16 @@ from numpy.typing import NDArray
 from sklearn.utils import _safe_indexing
 
 from coe.cascade.class_probabilities import calibrated_probabilities
-from coe.cascade.decide import decide
-from coe.cascade.probabilities import preprocess_outputs
+from coe.cascade.evaluate import Routing
+from coe.cascade.in_process import CascadeRun, Prediction
 from coe.io.data.labels import spread
 from coe.members.base import Batch, BatchReply
 from coe.members.checks.batch_effects import refuse_batch_effects
 from coe.members.predict import answered
 from coe.members.runners.one_answer import places_in
 from coe.members.runners.sklearn_runner import scores_and_answers
-from coe.types import BoolArray, Cascade, IntArray, Probabilities
+from coe.types import Cascade, IntArray
 from coe.types.cascades import ProbabilityScale
-from coe.types.tables import Outputs
-
-Prediction = tuple[Probabilities, IntArray]
-"""Class probabilities and predicted class indices."""
-
-
-@dataclass(frozen=True)
-class _TierResult:
-    """A tier's votes on the rows that reached it, and its decisions."""
-
-    rows: IntArray
-    probs: Probabilities
-    votes: IntArray
-    answers: IntArray
-    is_accepted: BoolArray
 
 
 def predict_classes(cascade: Cascade, estimators: Mapping[str, Any], classes: NDArray[Any], x: Any) -> IntArray:
@@ -47,10 +31,7 @@ def predict_classes(cascade: Cascade, estimators: Mapping[str, Any], classes: ND
         columns: IntArray = np.searchsorted(classes, estimator.classes_)
         return columns[places_in(estimator.classes_, estimator.predict(x), name)]
 
-    answers = np.zeros(len(x), dtype=np.int64)
-    for tier in _run_tiers(cascade, estimators, classes, x):
-        answers[tier.rows[tier.is_accepted]] = tier.answers[tier.is_accepted]
-    return answers
+    return _run(cascade, estimators, classes, x)[1].answer
 
 
 def predict_probabilities(
@@ -66,52 +47,33 @@ def predict_probabilities(
 
     `has_threshold` says that the scales imitate a model whose prediction need not be its most probable class.
     """
-    answers = np.zeros(len(x), dtype=np.int64)
+    run, routing = _run(cascade, estimators, classes, x)
+    answers = routing.answer
     mean_probs = np.zeros((len(x), len(classes)))
     used_threshold = np.zeros(len(x), dtype=np.bool_)
 
-    for index, tier in enumerate(_run_tiers(cascade, estimators, classes, x)):
-        accepted = tier.is_accepted
-        rows = tier.rows[accepted]
-        answers[rows] = tier.answers[accepted]
-        used_threshold[rows] = has_threshold | (tier.votes != answered(tier.probs)).any(axis=1)[accepted]
+    for index in np.unique(routing.tier):
+        rows = np.flatnonzero(routing.tier == index)
+        cells = rows[:, None], [cascade.members.index(voter) for voter in cascade.voters(index)]
+        votes, probs = run.answers[cells], run.probs[cells]
 
-        if scales:
-            mean_probs[rows] = calibrated_probabilities(scales[index], tier.votes[accepted], tier.probs[accepted])
-        else:
-            mean_probs[rows] = tier.probs[accepted].mean(axis=1)
+        used_threshold[rows] = has_threshold | (votes != answered(probs)).any(axis=1)
+        mean_probs[rows] = calibrated_probabilities(scales[index], votes, probs) if scales else probs.mean(axis=1)
 
     # scikit-learn expects `predict` to be the argmax of `predict_proba`, unless a decision threshold intervenes.
     mean_probs[~used_threshold] = _with_maximum_at(answers[~used_threshold], mean_probs[~used_threshold])
     return mean_probs
 
 
-def _run_tiers(cascade: Cascade, estimators: Mapping[str, Any], classes: NDArray[Any], x: Any) -> Iterator[_TierResult]:
-    """Run each tier on the rows that the earlier tiers escalate."""
-    pending = np.arange(len(x))
-    predictions: dict[str, Prediction] = {}  # for the pending rows; a later tier may count earlier votes
+def _run(cascade: Cascade, estimators: Mapping[str, Any], classes: NDArray[Any], x: Any) -> tuple[CascadeRun, Routing]:
+    def ask(name: str, rows: IntArray) -> Prediction:
+        return predict_one(estimators[name], name, classes, x if len(rows) == len(x) else _safe_indexing(x, rows))
 
-    for index, tier in enumerate(cascade.tiers):
-        if not len(pending):
-            break
-
-        rows = _safe_indexing(x, pending) if index else x
-        for name in tier.members:
-            predictions[name] = predict_one(estimators[name], name, classes, rows)
-
-        voters = cascade.voters(index)
-        probs, votes = stack([predictions[name] for name in voters])
-        outputs = preprocess_outputs(Outputs(votes, probs), voters, None, cascade.temperatures)
-        decision = decide(tier, outputs)
-
-        accepted = decision.accepted | tier.always_answers
-        if len(unanswered := pending[accepted & (decision.answer < 0)]):
-            raise ValueError(f"no estimator has an answer for row {unanswered[0]}")
-        yield _TierResult(pending, probs, votes, decision.answer, accepted)
-
-        pending = pending[~accepted]
-        for name, (member_probs, member_votes) in predictions.items():
-            predictions[name] = (member_probs[~accepted], member_votes[~accepted])
+    run = CascadeRun(cascade, (len(x), len(classes)), ask)
+    routing = run.run()
+    if len(unanswered := np.flatnonzero(routing.answer < 0)):
+        raise ValueError(f"no estimator has an answer for row {unanswered[0]}")
+    return run, routing
 
 
 def predict_one(estimator: Any, name: str, classes: NDArray[Any], x: Any) -> Prediction:

@@ -405,7 +405,7 @@ class OpenAIOptions(FrozenModel):
     pattern: str | None = None
     normalise: str = "none"
     letters: bool = False
-    """True where replies give a letter instead of a class; see `coe.members.runners.reply_parsing.reader`."""
+    """True where replies give a letter instead of a class; see `coe.io.llm.reply_classes.class_reader`."""
     timeout_s: Positive = 60.0
     """Time limit for an item, all attempts together."""
     retries: Count = 2

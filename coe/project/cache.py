@@ -9,12 +9,12 @@ from __future__ import annotations
 
 import hashlib
 import json
-from collections.abc import Callable, Mapping
+from collections.abc import Callable, Iterable, Mapping
 from contextlib import suppress
 from pathlib import Path
 from typing import Any, TypeVar, cast
 
-from pydantic import ValidationError
+from pydantic import TypeAdapter, ValidationError
 
 from coe.errors import CoeError, InvalidInput, Problem, check_version
 from coe.io.storage import files
@@ -24,9 +24,14 @@ from coe.project.layout import ENTRIES, MANIFEST, entry_of, is_per_service
 from coe.project.lock import LockState, hold_lock, try_lock
 from coe.project.reading import lock_reader
 from coe.project.services import Service, read_index
+from coe.types.fingerprints import fingerprint_of
+from coe.types.notes import Note, dump_notes, load_notes
 from coe.utils.release import release_id
 
 FOLDER = PRIVATE
+RESULTS = "results"
+
+_STALE = object()
 
 T = TypeVar("T")
 
@@ -108,23 +113,40 @@ class ProjectCache:
         if loaded is not None and loaded[0] == (_file_state(path), inputs):
             return cast(T, loaded[1])
 
-        value = self.read_or_compute(
-            name, inputs, compute=compute, read=read, write=write, survives_upgrade=survives_upgrade
-        )
-        self._loaded[name] = ((_file_state(path), inputs), value)
-        return value
+        value = self._read_fresh(name, inputs, read, survives_upgrade=survives_upgrade)
+        if value is _STALE:
+            self.prepare_write(name)
+            result = value = compute()
+            self.store(name, inputs, lambda path: write(path, result))
 
-    def read_or_compute(
-        self,
-        name: str,
-        inputs: Fingerprints,
-        *,
-        compute: Callable[[], T],
-        read: Callable[[Path], T],
-        write: Callable[[Path, T], object],
-        survives_upgrade: bool = False,
-    ) -> T:
-        """Return the result of `get`, without keeping it in memory."""
+        self._loaded[name] = ((_file_state(path), inputs), value)
+        return cast(T, value)
+
+    def get_json(self, name: str, inputs: Fingerprints, kind: Any, compute: Callable[[], T]) -> T:
+        """Return `get` for a value of the type `kind`, which pydantic converts from and to JSON."""
+        adapter: TypeAdapter[T] = TypeAdapter(kind)
+        return self.get(
+            name,
+            inputs,
+            compute=compute,
+            read=lambda path: adapter.validate_json(files.read_text(path)),
+            write=lambda path, result: files.write_text(path, adapter.dump_json(result, by_alias=True).decode()),
+        )
+
+    def get_notes(self, name: str, inputs: Fingerprints, compute: Callable[[], Iterable[Note]]) -> list[Note]:
+        """Return `get_json` for notes."""
+        return load_notes(self.get_json(name, inputs, list[dict[str, Any]], lambda: dump_notes(compute())))
+
+    def get_result(self, name: str, kind: Any, arguments: object, compute: Callable[[], T]) -> T:
+        """Return `get_json` for a pure function, which only saves time.
+
+        `arguments` are the complete values that it reads, so a field that is added to one of them counts too.
+        """
+        return self.get_json(*result_key(name, arguments), kind, compute)
+
+    def _read_fresh(
+        self, name: str, inputs: Fingerprints, read: Callable[[Path], object], *, survives_upgrade: bool
+    ) -> object:
         path = self.path(name)
         state = _file_state(path)
         if self.is_fresh(name, inputs, survives_upgrade=survives_upgrade):
@@ -132,11 +154,7 @@ class ProjectCache:
                 result = read(path)
                 if _file_state(path) == state:  # no other process has replaced it
                     return result
-
-        self.prepare_write(name)
-        result = compute()
-        self.store(name, inputs, lambda path: write(path, result))
-        return result
+        return _STALE
 
     def forget_loaded(self) -> None:
         """Discard the results in memory."""
@@ -230,6 +248,11 @@ class ProjectCache:
         except (OSError, ValueError):
             return {}
         return manifest if isinstance(manifest, dict) else {}
+
+
+def result_key(name: str, arguments: object) -> tuple[str, Fingerprints]:
+    """Return the file and the inputs of `ProjectCache.get_result`."""
+    return f"{RESULTS}/{name}.json", {"values": fingerprint_of(arguments)}
 
 
 def _file_state(path: Path) -> tuple[int, int] | None:

@@ -1,7 +1,7 @@
 """The cluster that a command without `--address` means, in a folder that has deployed to several.
 
 `RAY_ADDRESS` decides. Without it, a command means the latest deployment, and an unclear change is refused.
-On that cluster, `coe.deploy.services.identity` then finds the service.
+On that cluster, `coe.deploy.services.resolution` then finds the service.
 """
 
 from __future__ import annotations

@@ -18,7 +18,6 @@ LOCK = "lock"
 LOCK_HOLDER = "lock.json"
 DRAFT = "draft"
 ROUNDS = "rounds.json"
-LAST_PIN = "last-pin.json"
 SERVICES = "services"
 STATE = "service.json"
 SERVICE_INDEX = "services.json"
@@ -40,7 +39,6 @@ _PER_SERVICE = (
     "releases/cluster.json",
     "releases/local.json",
     "releases/shared.json",
-    LAST_PIN,
 )
 
 # The files that a round adds to its export
@@ -148,10 +146,9 @@ ENTRIES = (
         ("releases/",),
         "record",
         "The kept [releases](updates.md#roll-back-a-release)",
-        "A pin ends, and a rollback may fail",
+        "The head node restores them. On this machine, a pin ends and a rollback may fail",
         version=2,
     ),
-    StoreEntry((LAST_PIN,), "record", "The time of the last pin", "Deleting `releases/` does not end the pin"),
     StoreEntry(
         ("observations.json", "ledger-load.json"),
         "record",

@@ -4,14 +4,14 @@ from __future__ import annotations
 
 import itertools
 from collections.abc import Mapping, Sequence
+from functools import partial
 from pathlib import Path
 from typing import Any
 
 import numpy as np
 from numpy.typing import NDArray
 
-from coe.cascade.decide import decide
-from coe.cascade.evaluate import route, tier_outputs
+from coe.cascade.in_process import CascadeRun, Prediction
 from coe.errors import InvalidInput, Problem, Unavailable
 from coe.io.data.input_tensors import split_into_items
 from coe.io.data.records import RecordReader
@@ -21,9 +21,8 @@ from coe.members.token_limits import LengthGuard
 from coe.router.certified_length import certified_length, skips_early_tiers
 from coe.serving.http.handle_api import list_entries, parse_entries
 from coe.serving.http.truncation import reject_long_texts
-from coe.types import ABSTAINED, MISSING_VOTE, IntArray, Plan
+from coe.types import MISSING_VOTE, IntArray, Plan
 from coe.types.label_sets import label_sets, set_name
-from coe.types.tables import Outputs
 
 
 class LocalCascade:
@@ -85,39 +84,35 @@ class LocalCascade:
         """Answer a batch. As in the service, texts beyond the certified length go straight to the last tier."""
         max_length = certified_length(self.plan)
         if max_length is None or not skips_early_tiers(self.plan):
-            return self._run_tiers(batch)
+            return self._run(batch)
 
         is_long = np.array([len(text) > max_length for text in batch[:, 0]])
         answers = np.empty(len(batch), dtype=object)
-        for rows, run in ((is_long, self._run_last_tier), (~is_long, self._run_tiers)):
+        for rows, skips in ((is_long, True), (~is_long, False)):
             if rows.any():
-                answers[rows] = run(batch[rows])
+                answers[rows] = self._run(batch[rows], skips_to_last_tier=skips)
         return answers
 
-    def _run_last_tier(self, batch: Batch) -> NDArray[Any]:
-        cascade = self.plan.cascade
-        votes = _Votes(len(batch), cascade.members, self.plan.pool.classes)
+    def _run(self, batch: Batch, *, skips_to_last_tier: bool = False) -> NDArray[Any]:
+        """Return each answer's name, or None if it is missing. A set is its JSON list, even if it has no class."""
+        classes = self.plan.pool.classes
+        sets = label_sets(classes)
+        run = CascadeRun(self.plan.cascade, (len(batch), len(classes)), partial(self._ask, batch), sets)
+        answers = run.run_last_tier() if skips_to_last_tier else run.run().answer
 
-        for name in cascade.tiers[-1].members:
-            votes.record(name, np.arange(len(batch)), self._runner(name), batch)
-        decision = decide(cascade.tiers[-1], tier_outputs(cascade, len(cascade.tiers) - 1, votes))
-        return votes.names_of(decision.answer)
+        if sets is None:
+            names = [classes[answer] for answer in np.maximum(answers, 0)]
+        else:
+            indicators = sets.indicators(answers, run.answers, run.probs)
+            names = [set_name(itertools.compress(sets.labels, row)) for row in indicators]
+        return np.where(answers >= 0, np.array(names, dtype=object), np.array(None))
 
-    def _run_tiers(self, batch: Batch) -> NDArray[Any]:
-        """Run each tier on the items that the routing so far sends to it."""
-        cascade = self.plan.cascade
-        votes = _Votes(len(batch), cascade.members, self.plan.pool.classes)
-
-        pending = np.arange(len(batch))
-        for index, tier in enumerate(cascade.tiers):
-            for name in tier.members:
-                votes.record(name, pending, self._runner(name), batch)
-
-            routing = route(cascade, votes)
-            pending = np.flatnonzero(routing.tier > index)
-            if not len(pending):
-                break
-        return votes.names_of(routing.answer)
+    def _ask(self, batch: Batch, name: str, rows: IntArray) -> Prediction:
+        reply = self._runner(name).ask(batch[rows])
+        answers = answered(reply.probs, reply.answers)
+        if failed := int((answers == MISSING_VOTE).sum()):
+            raise Unavailable(f"{name} did not answer {failed} of {len(rows)} items")
+        return reply.probs, answers
 
     def _runner(self, name: str) -> Checked:
         if name not in self._runners:
@@ -125,42 +120,3 @@ class LocalCascade:
             runner.load()
             self._runners[name] = runner
         return self._runners[name]
-
-
-class _Votes:
-    """The models' outputs for a batch. A model abstains on the items that it was not called for."""
-
-    def __init__(self, items: int, members: Sequence[str], classes: tuple[str, ...]) -> None:
-        self._members = members
-        self._classes = classes
-        self._sets = label_sets(classes)
-        self._answers = np.full((items, len(members)), ABSTAINED, dtype=np.int64)
-        self._probs = np.zeros((items, len(members), len(classes)), dtype=np.float32)
-
-    def __len__(self) -> int:
-        return len(self._answers)
-
-    def record(self, name: str, rows: IntArray, runner: Checked, batch: Batch) -> None:
-        reply = runner.ask(batch[rows])
-        answers = answered(reply.probs, reply.answers)
-        if failed := int((answers == MISSING_VOTE).sum()):
-            raise Unavailable(f"{name} did not answer {failed} of {len(rows)} items")
-
-        column = self._members.index(name)
-        self._answers[rows, column] = answers
-        self._probs[rows, column] = reply.probs
-        if self._sets is not None:
-            self._sets.separate(self._answers, self._probs)
-
-    def names_of(self, answers: IntArray) -> NDArray[Any]:
-        """Return each answer's name, or None if it is missing. A set is its JSON list, even if it has no class."""
-        if self._sets is None:
-            names = [self._classes[answer] for answer in np.maximum(answers, 0)]
-        else:
-            indicators = self._sets.indicators(answers, self._answers, self._probs)
-            names = [set_name(itertools.compress(self._sets.labels, row)) for row in indicators]
-        return np.where(answers >= 0, np.array(names, dtype=object), np.array(None))
-
-    def outputs(self, members: Sequence[str]) -> Outputs:
-        columns = [self._members.index(name) for name in members]
-        return Outputs(self._answers[:, columns], self._probs[:, columns])

@@ -1,8 +1,8 @@
 """The expiry of the live queries in `.coe`, under the policies of `coe.project.retention_policy`.
 
-A query is deleted when it is older than `history_days`, or when the key that asked for it is removed. A file that
-cannot lose single rows goes with its oldest query. The data that `coe.yaml` names always stays, as does every file
-that `coe` did not write. An export that is marked as kept stays until the next one.
+A query is deleted when it is older than `history_days`. A file that cannot lose single rows goes with its oldest
+query. The data that `coe.yaml` names always stays, as does every file that `coe` did not write. An export that is
+marked as kept stays until the next one.
 """
 
 from __future__ import annotations
@@ -10,7 +10,6 @@ from __future__ import annotations
 import logging
 import math
 from collections.abc import Callable
-from contextlib import suppress
 from dataclasses import dataclass
 from functools import cache, cached_property, partial
 from pathlib import Path
@@ -24,10 +23,9 @@ from coe.project.cache import ProjectCache
 from coe.project.exports import Export, delete_age, list_exports, query_times_s, read_age, unfinished_files
 from coe.project.layout import EMBEDDED_DATA, EMBEDDINGS, EXPORTS, HISTORY_FILE, HISTORY_FOLDER, LAST_EXPORT
 from coe.project.retention_policy import (
-    OPTED_OUT_S,
-    Key,
     RetentionPolicy,
     RowSettings,
+    Store,
     policies_in_git,
     policy_of,
     policy_of_latest_round,
@@ -61,6 +59,7 @@ class PrivateRows:
         if not self.is_read_only:
             steps += [partial(expire_samples, cache.path("ledger"), now_s) for cache in self.cache.for_each_service()]
             steps += [self._delete_leftovers, self._expire_embeddings]
+        steps.append(self._name_unwanted)
 
         for step in steps:
             try:
@@ -77,7 +76,7 @@ class PrivateRows:
 
     def history_max_age_s(self) -> float:
         """Return the age at which a query leaves the history."""
-        return max(policy.max_age_s["history_rows"] for policy in (self._present, *self._in_git))
+        return max(policy.max_age_s["history"] for policy in (self._present, *self._in_git))
 
     # --- The rule ---
 
@@ -89,11 +88,11 @@ class PrivateRows:
     def _in_git(self) -> list[RetentionPolicy]:
         return list(policies_in_git(self._present, self.cache))
 
-    def _exceeded_limit_s(self, path: Path, key: Key, age_s: float) -> float | None:
+    def _exceeded_limit_s(self, path: Path, store: Store, age_s: float) -> float | None:
         """Return the age limit under which a store's oldest query is deleted now, or None if it stays."""
 
         def limit_s(policy: RetentionPolicy) -> float:
-            return math.inf if self._is_named(path, policy) else policy.max_age_s[key]
+            return math.inf if self._is_named(path, policy) else policy.max_age_s[store]
 
         if age_s < limit_s(self._present):  # the usual case, which needs no Git
             return None
@@ -108,7 +107,7 @@ class PrivateRows:
             return None
 
         if self.is_read_only:
-            _warn_once(f"{path} is read-only, so it keeps live queries although {_rule(key, limit_s(longest))}")
+            _warn_once(f"{path} is read-only, so it keeps live queries although {_rule(limit_s(longest))}")
             return None
         return limit_s(longest)
 
@@ -129,19 +128,14 @@ class PrivateRows:
             return
 
         ages_s = now_s - query_times_s(path)
-        limit_s = self._exceeded_limit_s(path, "history_rows", ages_s.max(initial=0.0))
+        limit_s = self._exceeded_limit_s(path, "history", ages_s.max(initial=0.0))
         if limit_s is None:
             return
 
         from coe.project.answered_rows import delete_answered_rows  # imports SciPy
 
-        if limit_s == OPTED_OUT_S:
-            path.unlink()
-            with suppress(OSError):
-                path.parent.rmdir()
-        else:
-            delete_answered_rows(path, now_s - limit_s)
-        announce_deletion(path, int(np.sum(ages_s >= limit_s)), _rule("history_rows", limit_s))
+        delete_answered_rows(path, now_s - limit_s)
+        announce_deletion(path, int(np.sum(ages_s >= limit_s)), _rule(limit_s))
 
     def _expire_last_export(self, now_s: float) -> None:
         path = self.cache.path(LAST_EXPORT)
@@ -149,11 +143,11 @@ class PrivateRows:
             return
 
         at_s = sampled_times_s(path)
-        limit_s = self._exceeded_limit_s(path, "input_rows", now_s - min(at_s, default=path.stat().st_mtime))
+        limit_s = self._exceeded_limit_s(path, "exports", now_s - min(at_s, default=path.stat().st_mtime))
         if limit_s is None:
             return
 
-        rule = _rule("input_rows", limit_s)
+        rule = _rule(limit_s)
         age = read_age(path.parent)
         if age is None or age.is_kept:
             _warn_of_kept(path, len(at_s), rule)
@@ -164,19 +158,33 @@ class PrivateRows:
         announce_deletion(path, len(at_s), rule)
 
     def _expire_export(self, export: Export, now_s: float) -> None:
-        key: Key = "history_rows" if export.is_round else "input_rows"
+        store: Store = "history" if export.is_round else "exports"
         if self._is_named(export.folder, self._present):
             return
 
         age = export.age
-        limit_s = self._exceeded_limit_s(export.folder, key, now_s - age.oldest_s)
+        limit_s = self._exceeded_limit_s(export.folder, store, now_s - age.oldest_s)
         if limit_s is None:
             return
 
         if age.is_kept and not export.is_round:
-            _warn_of_kept(export.folder, export.count_queries(), _rule(key, limit_s))
+            _warn_of_kept(export.folder, export.count_queries(), _rule(limit_s))
         else:
-            self._delete_export(export, _rule(key, limit_s))
+            self._delete_export(export, _rule(limit_s))
+
+    def _name_unwanted(self) -> None:
+        """Say how to delete the queries that remain after the key that asked for them was removed."""
+        limits = self.settings.limits
+        history = self.cache.path(HISTORY_FILE)
+        if not limits.history_rows and len(query_times_s(history)):
+            _warn_of_unwanted(history.parent, "history_rows")
+
+        if not limits.input_rows:
+            for export in list_exports(self.cache):
+                if not self._is_named(export.folder, self._present) and export.count_queries():
+                    _warn_of_unwanted(export.folder, "input_rows")
+            if (last := self.cache.path(LAST_EXPORT)).exists():
+                _warn_of_unwanted(last, "input_rows")
 
     def _delete_export(self, export: Export, rule: str) -> None:
         queries = export.count_queries()
@@ -230,9 +238,14 @@ def _warn_of_kept(place: Path, queries: int, rule: str) -> None:
         )
 
 
-def _rule(key: Key, limit_s: float) -> str:
-    if limit_s == OPTED_OUT_S:
-        return f"`service.ledger.{key}` is not set"
+def _warn_of_unwanted(place: Path, key: str) -> None:
+    _warn_once(
+        f"`service.ledger.{key}` is not set, but {place} keeps its live queries until they expire. "
+        "Delete it to remove them now"
+    )
+
+
+def _rule(limit_s: float) -> str:
     return f"the retention of {limit_s / DAY_S:g} days (`history_days`) has ended"
 
 

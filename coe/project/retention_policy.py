@@ -6,7 +6,6 @@ therefore deleted only if the versions that the checkout may return to would del
 
 from __future__ import annotations
 
-import math
 import tempfile
 from collections.abc import Iterator
 from dataclasses import dataclass, replace
@@ -25,10 +24,8 @@ from coe.types import LedgerLimits
 from coe.types.billing import DAY_S
 from coe.types.sums import HOUR_S
 
-Key = Literal["history_rows", "input_rows"]
-"""The key of `service.ledger` that asks for a store."""
-
-OPTED_OUT_S = -math.inf
+Store = Literal["history", "exports"]
+"""The kinds of live queries that have an age limit. Rounds count as history."""
 
 _RETENTION_KEYS = "history_rows|history_days|input_rows|input_hours"
 
@@ -46,12 +43,12 @@ class RetentionPolicy:
 
     Attributes:
         source: What asks for them, as the subject of a sentence.
-        max_age_s: The age at which each key's queries expire, or `OPTED_OUT_S` if the key is absent.
+        max_age_s: The age at which each store's queries expire.
         data_files: The files and folders that stay at any age.
     """
 
     source: str
-    max_age_s: dict[Key, float]
+    max_age_s: dict[Store, float]
     data_files: tuple[Path, ...]
 
 
@@ -74,11 +71,8 @@ def read_row_settings(folder: Path) -> RowSettings | None:
 
 def policy_of(settings: RowSettings, cache: ProjectCache, source: str = FILE) -> RetentionPolicy:
     """Return the policy of one version of `coe.yaml`."""
-    ages_s = _age_limits_s(settings)
-    max_age_s = {key: age_s if getattr(settings.limits, key) else OPTED_OUT_S for key, age_s in ages_s.items()}
-
     names = () if settings.data is None else (settings.data.file, *settings.data.trained_on)
-    return RetentionPolicy(source, max_age_s, tuple(cache.folder.parent / name for name in names))
+    return RetentionPolicy(source, _age_limits_s(settings), tuple(cache.folder.parent / name for name in names))
 
 
 def policies_in_git(present: RetentionPolicy, cache: ProjectCache) -> Iterator[RetentionPolicy]:
@@ -87,7 +81,7 @@ def policies_in_git(present: RetentionPolicy, cache: ProjectCache) -> Iterator[R
     committed = _parse_policy(versions.committed, cache, f"the committed {FILE}") or present
 
     # A limit that the user has just lowered is a decision, whatever other versions say.
-    lowered_s = {key: age_s for key, age_s in present.max_age_s.items() if age_s < committed.max_age_s[key]}
+    lowered_s = {store: age_s for store, age_s in present.max_age_s.items() if age_s < committed.max_age_s[store]}
 
     if default := _parse_policy(versions.on_default_branch, cache, f"the {FILE} of the default branch"):
         yield replace(default, max_age_s=default.max_age_s | lowered_s)
@@ -100,7 +94,7 @@ def policies_in_git(present: RetentionPolicy, cache: ProjectCache) -> Iterator[R
 
 
 def policy_of_latest_round(settings: RowSettings, cache: ProjectCache) -> RetentionPolicy | None:
-    """Return what the latest round needs if `data` is older. Such a file may predate the keys, so it is no opt-out."""
+    """Return what the latest round needs if `data` is older, as it is in an earlier version of `coe.yaml`."""
     latest = latest_adopted_round(cache)
     data_files = map(Path.resolve, policy_of(settings, cache).data_files)
     if latest is None or exported_s(data_files) >= exported_s([latest.folder]):
@@ -109,10 +103,10 @@ def policy_of_latest_round(settings: RowSettings, cache: ProjectCache) -> Retent
     return RetentionPolicy("the latest round, which `data` does not name,", _age_limits_s(settings), (latest.folder,))
 
 
-def _age_limits_s(settings: RowSettings) -> dict[Key, float]:
+def _age_limits_s(settings: RowSettings) -> dict[Store, float]:
     history_s = settings.limits.history_days * DAY_S
     export_s = max(history_s, settings.limits.input_hours * HOUR_S)  # the routers keep the same queries that long
-    return {"history_rows": history_s, "input_rows": export_s}
+    return {"history": history_s, "exports": export_s}
 
 
 def _parse_policy(content: bytes, cache: ProjectCache, source: str) -> RetentionPolicy | None:

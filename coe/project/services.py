@@ -2,7 +2,7 @@
 
 A *service* is one Ray Serve application of a project, on one cluster. Its files are in up to three places: `.coe`, the
 head node, and the ledger's store. In each place, the first service has the paths of a project with a single service,
-and every other one has a subfolder. `coe.deploy.services.identity` decides which service a command means.
+and every other one has a subfolder. `coe.deploy.services.resolution` decides which service a command means.
 """
 
 from __future__ import annotations

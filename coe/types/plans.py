@@ -2,7 +2,7 @@
 
 from __future__ import annotations
 
-from collections.abc import Mapping, Sequence
+from collections.abc import Callable, Mapping, Sequence
 from functools import partial
 from typing import TYPE_CHECKING, Any
 
@@ -90,7 +90,7 @@ class Plan(PlanFields):
             today: If given (YYYY-MM-DD), prices are shown with their age.
 
         Returns:
-            The text with which `coe plan --details` ends.
+            The text, with the costs of an hour at the peak.
         """
         sections = [
             _headline(self),
@@ -100,9 +100,10 @@ class Plan(PlanFields):
             "Allocation cost per hour (all nodes)\n" + _bill(self.allocation_lines),
             "Usage cost per hour (busy time only)\n" + "\n".join([_bill(self.usage_lines), _idle(self), _BUSY_TIME]),
             *_mistakes(self),
-            "Guarantees and SLOs\n" + "\n".join(_promise_lines(self)),
+            "Guarantees and SLOs\n" + "\n".join([*requirement_lines(self), *certificate_lines(self)]),
             "Scaling limits (computed)\n" + "\n".join(f"  {limit}" for limit in load_limits(self)[:3]),
-            "Why this plan\n" + "\n".join(f"  {line}" for line in _why(self)),
+            "Why this plan\n"
+            + "\n".join(f"  {line}" for line in reason_lines(self, lambda usd: f"${usd:.3f} per hour")),
             *_what_would_change_it(self),
             f"Prices: {provenance(self.offers, today)}",
         ]
@@ -186,11 +187,15 @@ def _tier_lines(plan: Plan) -> list[str]:
         lines.append(f"  {number + 1}. {' + '.join(tier.members)}: {reach}, answers {tier.condition_with_threshold}")
 
         placements = [placement for placement in plan.placements if placement.member in tier.members]
-        lines += [f"     {_hosted_line(p) if p.api else _replica_line(plan, p)}" for p in placements]
+        lines += [f"     {replica_line(plan, placement)}" for placement in placements]
     return lines
 
 
-def _replica_line(plan: Plan, placement: Placement) -> str:
+def replica_line(plan: Plan, placement: Placement) -> str:
+    """Describe a deployment at the peak: its replicas, its batches and its utilization."""
+    if placement.api:
+        return _hosted_line(placement)
+
     parts = [f"{placement.replicas} x {placement.deployment} with {plan.replica_size(placement)} each"]
     if placement.memory_share:
         parts.append(f"and {placement.memory_share:.0%} of its memory")
@@ -251,11 +256,16 @@ def _bill(lines: Sequence[CostLine]) -> str:
     )
 
 
+def router_usd_per_hour(plan: Plan) -> float:
+    """The routers' part of the rent at the peak."""
+    offer = plan.offer(plan.router.node_type)
+    return plan.router.replicas * plan.router.node_share(offer) * offer.usd_per_hour
+
+
 def _idle(plan: Plan) -> str:
     """The idle part of the rent, which reconciles the two cost bases."""
     rented, used = plan.cost.usd_per_hour_allocation, plan.cost.usd_per_hour_usage
-    offer = plan.offer(plan.router.node_type)
-    router = plan.router.replicas * plan.router.node_share(offer) * offer.usd_per_hour
+    router = router_usd_per_hour(plan)
     return f"  allocation ${rented:.4f} = usage ${used:.4f} + router ${router:.4f} + idle ${rented - used - router:.4f}"
 
 
@@ -277,15 +287,15 @@ def _mistakes(plan: Plan) -> list[str]:
 SURVIVES = "tolerates the loss of any one node; losing the Ray head node also requires `service.redis`"
 
 
-def _promise_lines(plan: Plan) -> list[str]:
-    """Every promise and limit with its slack; one without slack is binding."""
-    work, certificate = plan.workload, plan.cascade.certificate
+def requirement_lines(plan: Plan) -> list[str]:
+    """Every SLO and limit with its slack; one without slack is binding."""
+    work = plan.workload
     slack = work.latency_s - plan.latency_bound_s
     busiest = max(plan.placements, key=lambda p: p.utilisation)
     quotas = [(n.count, plan.offer(n.node_type).quota, n.node_type) for n in plan.nodes]
     covered = ", ".join(placement.member for placement in plan.placements if placement.is_covered)
     basis = "sized by simulation for" if plan.backlog_s else "predicted bound"
-    lines = [
+    return [
         f"  latency: {work.latency_quantile:.0%} within {work.latency_s:g} s; {basis} "
         f"{plan.latency_bound_s:.3f} s, headroom {slack:.3f} s",
         f"  {plan.simulated or 'not simulated: queues and bursts may take longer than the bound'}",
@@ -300,10 +310,15 @@ def _promise_lines(plan: Plan) -> list[str]:
         ),
         *(f"  quota: {limit.needed(plan.node_counts)} of {limit.quota}" for limit in family_limits(plan.offers)),
     ]
+
+
+def certificate_lines(plan: Plan) -> list[str]:
+    """The counts and bounds of the certificate: the overall ones first, then those of strata and classes."""
+    work, certificate = plan.workload, plan.cascade.certificate
     if certificate is None:
-        return [*lines, "  accuracy: NOT CERTIFIED"]
+        return ["  accuracy: NOT CERTIFIED"]
     if certificate.claim == "error":
-        return [*lines, f"  budget: {work.budget}", f"  accuracy: {certificate.explain()}"]
+        return [f"  budget: {work.budget}", f"  accuracy: {certificate.explain()}"]
 
     gains = f", {certificate.gains} gains" if certificate.claim == "excess" else ""
     promised, lost = f"accuracy: at most {work.max_accuracy_loss:.2%} below {work.reference}", "losses"
@@ -314,7 +329,6 @@ def _promise_lines(plan: Plan) -> list[str]:
     if work.is_label_free:
         promised, lost = f"differs: at most {work.max_accuracy_loss:.2%} from {work.reference}", "differences"
     return [
-        *lines,
         f"  {promised}, with {1 - certificate.delta:.0%} confidence; {certificate.losses} {lost}{gains} in "
         f"{certificate.items} rows{certificate.in_groups} give {bound}",
         *(
@@ -359,7 +373,7 @@ def _what_would_change_it(plan: Plan) -> list[str]:
     if plan.loads and len(plan.cascade.members) > 1:
         rows = [
             f"  {significant(rate_per_s, 4):>9}/s  {_usd(cascade):>12}  {_usd(single):>12}"
-            for rate_per_s, cascade, single in _with_mistakes(plan)
+            for rate_per_s, cascade, single in costs_at_loads(plan)
         ]
         head = f"  {'load':>11}  {'cascade $/h':>12}  {'single $/h':>12}"
         fleets = "" if plan.month is None else ", on fixed fleets"
@@ -368,7 +382,7 @@ def _what_would_change_it(plan: Plan) -> list[str]:
     return sections
 
 
-def _with_mistakes(plan: Plan) -> list[tuple[float, float | None, float | None]]:
+def costs_at_loads(plan: Plan) -> list[tuple[float, float | None, float | None]]:
     """(queries per second, dollars per hour of the cascade, and of the one model) at other loads, with the price of mistakes."""
     ours, theirs = plan.stats.mistakes_usd or 0.0, 0.0 if plan.baseline is None else plan.baseline.mistakes_usd or 0.0
     found = []
@@ -383,7 +397,7 @@ def _with_mistakes(plan: Plan) -> list[tuple[float, float | None, float | None]]
 def break_even(plan: Plan) -> str:
     """The load above which the cascade is cheaper than one model alone, as far as the planned loads show."""
     known = [
-        (rate_per_s, cascade, single) for rate_per_s, cascade, single in _with_mistakes(plan) if cascade is not None
+        (rate_per_s, cascade, single) for rate_per_s, cascade, single in costs_at_loads(plan) if cascade is not None
     ]
     wins = [single is None or cascade < single - 1e-6 for _, cascade, single in known]
     if not known or not any(wins):
@@ -403,12 +417,13 @@ def _usd(value: float | None) -> str:
     return "no plan" if value is None else f"{value:.3f}"
 
 
-def _why(plan: Plan) -> list[str]:
+def reason_lines(plan: Plan, price: Callable[[float], str]) -> list[str]:
+    """Why this plan was chosen. `price` formats an amount in dollars per hour."""
     solver = plan.solver
     cascades = "this cascade" if solver.candidates == 1 else f"any of the {solver.candidates} candidate cascades"
     optimality = f"No placement of {cascades} costs less on these instance types."
     if solver.status != "proved":
-        bound = f"${solver.bound_usd_per_hour:.3f} per hour"
+        bound = price(solver.bound_usd_per_hour)
         optimality = f"This is the cheapest plan found. No placement of {cascades} can cost less than {bound}."
 
     lines = [f"{optimality} {solver.message}".strip()]
@@ -417,14 +432,14 @@ def _why(plan: Plan) -> list[str]:
         lines = ["The lowest monthly cost found among instance types, shares, batch sizes and floors."]
     if charges_usd := plan.charges_usd(plan.node_counts):
         invoice_usd = plan.cost.usd_per_hour_allocation + charges_usd
-        lines.append(f"Disks and addresses add ${charges_usd:.3f} per hour at the peak, for ${invoice_usd:.3f} in all.")
+        lines.append(f"Disks and addresses add {price(charges_usd)} at the peak, for {price(invoice_usd)} in all.")
     if plan.cascade.compared is not None and plan.cascade.compared.passed_over is not None:
         lines.append(str(plan.cascade.compared.passed_over))
     if is_for_month:
         return [*lines, *plan.rejected]
 
     singles = filter(None, [plan.baseline, plan.cheapest_single])
-    notes = [f"{single.in_words} costs ${single.cost.usd_per_hour_allocation:.3f} per hour." for single in singles]
+    notes = [f"{single.in_words} costs {price(single.cost.usd_per_hour_allocation)}." for single in singles]
     if plan.month is not None:
         notes = [f"On a fixed fleet at the peak, {note}" for note in notes]
     return [*lines, *(notes or ["No single model meets the requirements on this hardware."]), *plan.rejected]

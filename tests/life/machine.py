@@ -237,9 +237,7 @@ class Life(RuleBasedStateMachine):
         is_refused = result.exit_code == 2 and any(re.search(cause, result.error) for cause in causes)
         assert result.exit_code in (0, CannotCertify.exit_code) or is_refused, result
 
-        # An export that was asked for after an opt-out stays until the next command.
-        if verb != "sample" or is_refused or "input_rows" in read_settings(clone.folder)["service"]["ledger"]:
-            self._assert_expired(clone.folder)
+        self._assert_expired(clone.folder)
 
     def _clone(self, who: int) -> Clone:
         return self.clones[-1 - who % len(self.clones)]
@@ -288,8 +286,6 @@ class Life(RuleBasedStateMachine):
             assert entry_of(path.relative_to(".coe").as_posix()).role == "private rows", path
             if path.parent != Path(settings["data"]["file"]).parent:
                 age_days = (self.world.now_s - self.world.sent_s[min(batches)]) / DAY_S
-                is_wanted = ledger.get("history_rows" if path.suffix == ".npz" else "input_rows")
-                assert is_wanted, f"{path} outlives the opt-out"
                 assert age_days < ledger.get("history_days", 90) + 0.01, f"{path} outlives its retention"
 
     def _assert_records_remain(self, clone: Clone, project: coe.Project) -> None:

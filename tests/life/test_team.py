@@ -57,8 +57,8 @@ def test_a_renamed_folder_updates_its_service_and_other_clones_still_find_that(t
     team.roll_back("production", 1)
 
 
-def test_a_fresh_clone_that_changes_all_models_updates_the_service(team):
-    team.start(has_name=False, only=("production",))
+def test_a_fresh_clone_that_changes_all_models_updates_the_service_of_its_name(team):
+    team.start(has_name=True, only=("production",))
     team.clone("production", 0)
     with (team.checkouts["shop"][-1] / "life_models.py").open("a") as file:
         file.write("# retrained\n")

@@ -19,7 +19,7 @@ from coe.io.storage.migrations import check_notes
 from coe.opening import kind_of
 from coe.project.check.fleet_notes import fleet_notes
 from coe.project.check.scaling_notes import ceiling_notes, cold_start_notes
-from coe.project.stages.stored_results import stored_notes
+from coe.project.stages.stored_advice import stored_notes
 from coe.types import Profiles, Scaling
 from coe.types.notes import SEVERITIES, Note, NoteCode, with_code
 from tests.support import factories

@@ -10,8 +10,9 @@ import pytest
 
 import coe
 from coe.deploy.build import serve_config
-from coe.deploy.services.identity import Intent, resolve_service
+from coe.deploy.services.identity import Intent
 from coe.deploy.services.other_applications import find_place
+from coe.deploy.services.resolution import resolve_service
 from coe.deploy.services.rollout import service_of
 from coe.deploy.services.shared_serve import join_serve
 from coe.deploy.services.shutdown import down
@@ -90,7 +91,7 @@ def place(found: coe.Project) -> str:
     try:
         identity = resolve_service(found, Intent("deploy"))
         return find_place(found, identity, CLUSTER, found.file.service.route_prefix, replace=False).name
-    except Unavailable as error:
+    except (Unavailable, InvalidInput) as error:
         return str(error)
 
 
@@ -138,11 +139,11 @@ def plan_with(name: str, model: Member, /, **changes: object) -> Plan:
     ("name", "served_name", "changes", "is_ours"),
     [
         pytest.param("", "shop", {}, True, id="again"),
-        pytest.param("", "laptop-folder", {}, True, id="a copy elsewhere"),
+        pytest.param("", "laptop-folder", {}, False, id="a copy elsewhere"),
         pytest.param("", "laptop-folder", {"sha256": "0" * 64}, False, id="other models"),
         pytest.param("", "laptop-folder", {"model": "distilbert/sst2"}, False, id="a model of a hub"),
         pytest.param("", "laptop-folder", {"model": "", "weights": "s3://m/w.onnx"}, False, id="a model in a bucket"),
-        pytest.param("", "shop", {"sha256": "0" * 64}, True, id="a new version"),
+        pytest.param("", "shop", {"sha256": "0" * 64}, False, id="a new version from another folder"),
         pytest.param("", "shop", {"sha256": "0" * 64, "name": "theirs"}, False, id="a folder of that name"),
         pytest.param("tickets", "tickets", {"sha256": "0" * 64, "name": "old"}, True, id="by name, all models new"),
         pytest.param("tickets", "shop", {}, False, id="a named copy"),
@@ -281,5 +282,6 @@ def test_down_ends_only_the_projects_own_application(tmp_path: Path, monkeypatch
 
     assert not is_ended(second=cascade(plan("second-shop", "b")), hello=stranger())
     assert is_ended(shop=cascade(plan("shop", "a"), "/shop"), second=cascade(plan("second-shop", "b")))
-    assert is_ended(coe=cascade(plan("second-shop", "a"))), "the same models: this project under another name"
-    assert ended == ["shop", "coe"]
+    with pytest.raises(InvalidInput, match="coe down --name coe"):
+        is_ended(coe=cascade(plan("second-shop", "a")))
+    assert ended == ["shop"]

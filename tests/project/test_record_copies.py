@@ -11,8 +11,7 @@ import pytest
 import yaml
 
 from coe.deploy import head_folder
-from coe.deploy.services import identity as identity_module
-from coe.deploy.services import service_record
+from coe.deploy.services import resolution, service_record
 from coe.deploy.services.identity import Identity
 from coe.deploy.services.service_record import is_record_open, locked_record, shared_record
 from coe.io.storage import files
@@ -140,7 +139,7 @@ def test_a_pin_binds_every_clone(world):
     assert not world.warnings
 
 
-def test_deleting_the_releases_ends_only_a_pin_that_the_clone_has_held(world):
+def test_the_head_restores_the_pin_of_a_clone_whose_releases_were_deleted(world):
     laptop = world.clone()
     for content in "abc":
         laptop.deploy(content)
@@ -148,13 +147,9 @@ def test_deleting_the_releases_ends_only_a_pin_that_the_clone_has_held(world):
 
     shutil.rmtree(laptop.project.cache.path("releases"))
     laptop.pull()
-    assert laptop.history.pinned is None
-    assert len(world.warnings) == 1
 
-    world.clone().roll_back()
-    shutil.rmtree(laptop.project.cache.path("releases"))
-    laptop.pull()
-    assert laptop.history.pinned.content == "a"
+    assert laptop.history.pinned.content == "b"
+    assert not world.warnings
 
 
 @pytest.mark.parametrize("text", ["{", "[]", '{"version": 99}', '{"version": 2, "history": 3}'])
@@ -371,7 +366,7 @@ def connections(monkeypatch):
     monkeypatch.setattr(service_record, "default_address", lambda: "default:6379")
     monkeypatch.setattr(connection, "connected", lambda address: contextlib.nullcontext(addresses.append(address)))
     monkeypatch.setattr(served_plans, "served_applications", dict)
-    monkeypatch.setattr(identity_module, "resolve_service", lambda *_: Identity(SHOP))
+    monkeypatch.setattr(resolution, "resolve_service", lambda *_: Identity(SHOP))
     return addresses
 
 

@@ -80,29 +80,23 @@ def test_a_detour_deletes_nothing(project, caplog, detour, has_round):
     assert f"keeping {history}" in caplog.text
 
 
-def test_an_opt_out_on_a_branch_applies_once_it_is_merged(project):
+def test_a_shorter_limit_on_a_branch_applies_once_it_is_merged(project):
     history = write_history(project)
     commit(project.folder)
     git(project.folder, "checkout -b proposal")
-    write_settings(project.folder, ledger={})
+    write_settings(project.folder, KEEPING)
     commit(project.folder)
 
     coe.open(project.folder)
-    assert history.exists()
+    assert len(query_times_s(history)) == 3
 
     git(project.folder, "checkout main", "merge proposal")
     coe.open(project.folder)
-    assert not history.exists()
+    assert len(query_times_s(history)) == 1
 
 
 @pytest.mark.parametrize("is_committed", [False, True])
-@pytest.mark.parametrize(
-    ("ledger", "deleted", "rule"),
-    [({}, 3, "`service.ledger.history_rows` is not set"), (KEEPING, 2, "the retention of 90 days")],
-)
-def test_a_decision_deletes_despite_a_stale_branch_and_says_so_once(
-    project, caplog, is_committed, ledger, deleted, rule
-):
+def test_a_decision_deletes_despite_a_stale_branch_and_says_so_once(project, caplog, is_committed):
     history = write_history(project)
     commit(project.folder)
     git(project.folder, "checkout -b stale")
@@ -110,15 +104,15 @@ def test_a_decision_deletes_despite_a_stale_branch_and_says_so_once(
     commit(project.folder)
     git(project.folder, "checkout main")
 
-    write_settings(project.folder, ledger)
+    write_settings(project.folder, KEEPING)
     if is_committed:
         commit(project.folder)
     coe.open(project.folder)
     coe.open(project.folder)
 
-    assert len(query_times_s(history)) == 3 - deleted
+    assert len(query_times_s(history)) == 1
     (message,) = caplog.messages
-    assert message.startswith(f"deleted {deleted} live queries from {history}, because {rule}")
+    assert message.startswith(f"deleted 2 live queries from {history}, because the retention of 90 days")
 
 
 def test_a_later_round_replaces_the_rows_of_a_stale_branch_but_not_those_of_main(project):
@@ -157,8 +151,7 @@ def test_without_git_the_latest_round_stays_until_the_next_export(project, monke
     assert len(query_times_s(history)) == 1
 
     private_rows(older).delete_unused_exports()
-    coe.open(project.folder)
-    assert not any(project.cache.path("recent").iterdir())
+    assert not any(rows.exists() for rows in rounds)
 
 
 def test_a_read_only_folder_names_its_expired_history(project, monkeypatch, caplog):

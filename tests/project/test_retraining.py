@@ -173,16 +173,12 @@ def test_idle_answers_take_nothing_from_the_audits(retrained: Path) -> None:
     assert with_history["same"] >= without["same"] - 1 > 3
 
 
-def test_old_queries_expire_and_removing_the_key_deletes_the_history(retrained: Path) -> None:
+def test_old_queries_expire(retrained: Path) -> None:
     edit_settings(retrained, "history_rows: 20000", "history_rows: 20000\n    history_days: 0.01")
     exported = retrained / run(retrained, "sample").stdout.strip()
 
     assert list(orjson.loads(exported.read_text().splitlines()[0])) == ["item", "text"]
     assert set(read_answered_rows(retrained / HISTORY)[0].at_s) == {OWN_ROWS_S}
-
-    edit_settings(retrained, "history_rows: 20000", "history_rows: 0")
-    run(retrained, "sample")
-    assert not (retrained / HISTORY).exists()
 
 
 def test_answers_of_another_version_of_the_model_certify_nothing(retrained: Path) -> None:

@@ -1,6 +1,5 @@
 """Which service a command changes, and what it says about that. `tests/life/team.py` has the histories."""
 
-import re
 import shutil
 import threading
 
@@ -9,8 +8,6 @@ import pytest
 import coe
 from coe.cost.money import dollars, monthly
 from coe.deploy.services import rollout
-from coe.deploy.services.identity import Intent
-from coe.deploy.up.deployment import resolve_for_deployment
 from coe.project.history import read_history
 from coe.serving.cluster.cancellation import raise_if_cancelled
 from tests.journeys.commands import attempt, run
@@ -222,53 +219,63 @@ def test_a_misspelled_name_is_rejected(shop, cluster, command):
     assert "use shop" in result.error
 
 
-def test_another_project_in_a_folder_of_the_same_name_replaces_nothing(shop, cluster, clone):
+def test_a_fresh_clone_with_one_of_the_served_models_updates_the_service(shop, cluster, clone):
+    assert "updating the running application shop" in cluster.serve_run(with_notes(clone(shop), "new"))
+
+
+@pytest.mark.parametrize("command", ["serve run", "up", "up --rollback"])
+def test_a_namesake_with_other_models_changes_nothing(shop, cluster, clone, command):
     other = look_alike(shop, clone)
-    for path in (other / "rows.csv", other / "coe.yaml"):
-        path.write_text(path.read_text().replace("fraud", "broken"))
-    before = cluster.args
+    before = dict(cluster.running)
 
-    assert attempt(other, "up", "--address", ADDRESS).exit_code == 1
-    assert "second fleet" in cluster.serve_run(coe.open(other))
-    assert (cluster.args, numbers(other)) == (before, [1])
+    if command == "serve run":
+        with pytest.raises(coe.InvalidInput, match="another folder has deployed the similar application shop"):
+            cluster.serve_run(coe.open(other))
+    else:
+        assert "write `name: shop`" in attempt(other, *command.split(), "--address", ADDRESS).error
+
+    assert cluster.running == before
 
 
-def test_an_update_that_could_be_another_project_warns_once_and_its_command_undoes_it(shop, cluster, clone, caplog):
+@pytest.mark.parametrize(("name", "applications"), [("shop", ["shop"]), ("shop-2", ["shop", "shop-2"])])
+def test_each_name_that_a_namesake_is_offered_works(shop, cluster, clone, name, applications):
+    other = look_alike(shop, clone)
     before = cluster.plan
-    cluster.serve_run(with_notes(clone(shop), "the same models"))
-    assert "--rollback" not in caplog.text
+    assert f"`name: {name}`" in attempt(other, "up", "--address", ADDRESS).error
 
-    other = look_alike(shop, clone)
+    edit(other, name=name)
     cluster.serve_run(coe.open(other))
-    assert cluster.plan.pool != before.pool
 
-    (command,) = re.findall(r"undo this with `coe (.+?)`", caplog.text)
-    run(other, *command.split())
-    assert cluster.plan.pool == before.pool
+    assert list(cluster.running) == applications
+    assert (cluster.plan.pool == before.pool) == (name != "shop")
 
 
-@pytest.mark.parametrize("difference", ["flag", "key", "inputs"])
-def test_a_namesake_with_other_models_and_another_route_or_input_replaces_nothing(shop, cluster, clone, difference):
+def test_a_namesake_updates_the_application_that_it_names_and_continues_its_releases(shop, cluster, clone):
+    other = look_alike(shop, clone)
+
+    up(other, "--name", "shop")
+
+    assert (list(cluster.running), numbers(other)) == (["shop"], [1, 2])
+
+
+@pytest.mark.parametrize("difference", ["flag", "key"])
+def test_a_namesake_with_another_route_starts_beside_the_service(shop, cluster, clone, difference):
     other = look_alike(shop, clone, **({"route_prefix": "/other"} if difference == "key" else {}))
-    if difference == "inputs":
-        cluster.args["plan"]["pool"]["input_shape"] = [99]
     before = cluster.running["shop"]
 
-    cluster.serve_run(coe.open(other), route_prefix="/other" if difference == "flag" else None)
+    said = cluster.serve_run(coe.open(other), route_prefix="/other" if difference == "flag" else None)
 
     assert (list(cluster.running), cluster.running["shop"]) == (["shop", "default"], before)
+    assert "second fleet" in said
 
 
-@pytest.mark.parametrize(("others", "is_update"), [([], True), (["a"], True), (["a", "b"], False)])
-def test_a_service_of_public_models_is_updated_unless_it_has_other_classes(shop, cluster, clone, others, is_update):
-    pool = cluster.args["plan"]["pool"]
-    pool["classes"] += others
-    for member in pool["members"]:
-        member["model"] = "hub/checkpoint"
+def test_up_in_a_copy_does_not_replace_the_original(shop, cluster):
+    before = dict(cluster.running)
 
-    identity = resolve_for_deployment(coe.open(clone(shop)), Intent("deploy"))
+    refused = attempt(shutil.copytree(shop, shop.with_name("trial")), "up", "--address", ADDRESS)
 
-    assert (identity.served is not None) == is_update
+    assert "Otherwise write `name: trial`" in refused.error
+    assert cluster.running == before
 
 
 def test_two_similar_projects_that_run_side_by_side_each_update_their_own(shop, cluster, clone):

@@ -12,7 +12,8 @@ import yaml
 import coe
 from coe.deploy import head_folder
 from coe.deploy.services import service_record
-from coe.deploy.services.identity import Intent, resolve_service
+from coe.deploy.services.identity import Intent
+from coe.deploy.services.resolution import resolve_service
 from coe.project.stages.plans import Plans
 from tests.journeys.commands import attempt, run
 from tests.project import retraining_case
@@ -69,17 +70,13 @@ def test_a_clone_rolls_back_and_every_other_clone_keeps_the_pin(shop, cluster, c
         assert "is pinned to release 2" in caplog.text
 
 
-def test_deleting_the_releases_ends_the_pin_but_no_later_one(shop, cluster, clone):
+def test_deleting_a_clones_releases_leaves_the_pin(shop, cluster):
     release_notes(shop, "bad")
     up(shop, "--rollback")
 
     shutil.rmtree(shop / ".coe/releases")
     up(shop)
-    assert served_notes(cluster) == "bad"
 
-    up(clone(shop), "--rollback")
-    shutil.rmtree(shop / ".coe/releases")
-    up(shop)
     assert served_notes(cluster) is None
 
 

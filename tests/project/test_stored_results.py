@@ -21,7 +21,7 @@ from coe.project.cache import ProjectCache
 from coe.project.check import verdict
 from coe.project.kind import PlanOptions
 from coe.project.stages import cascades, plans
-from coe.project.stages.stored_results import stored_result, unless_known_infeasible
+from coe.project.stages.stored_advice import unless_known_infeasible
 from coe.types import Scaling
 from coe.types.fingerprints import fingerprint_of
 from coe.types.loads import LoadCurve
@@ -68,12 +68,12 @@ def test_every_change_of_a_request_changes_its_fingerprint():
 def test_a_result_is_computed_again_after_a_change_of_its_inputs_or_its_file(tmp_path):
     cache = ProjectCache(tmp_path)
 
-    assert stored_result(cache, "price", float, "a", lambda: 1.0) == 1
-    assert stored_result(cache, "price", float, "a", fail) == 1
-    assert stored_result(cache, "price", float, "b", lambda: 2.0) == 2
+    assert cache.get_result("price", float, "a", lambda: 1.0) == 1
+    assert cache.get_result("price", float, "a", fail) == 1
+    assert cache.get_result("price", float, "b", lambda: 2.0) == 2
 
     cache.path("results/price.json").write_text("0.0")
-    assert stored_result(cache, "price", float, "b", lambda: 2.0) == 2
+    assert cache.get_result("price", float, "b", lambda: 2.0) == 2
 
 
 def test_a_rejection_is_repeated_only_for_the_same_request_and_built_in_rules(tmp_path):

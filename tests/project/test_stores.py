@@ -18,7 +18,7 @@ from coe.errors import InvalidInput
 from coe.ledger.input_sample import InputFormat, Reservoir, SampledInput
 from coe.project import answered_rows
 from coe.project.draft import DraftCache, settle_draft
-from coe.project.exports import create_export
+from coe.project.exports import create_export, query_times_s
 from coe.project.folder import locked
 from coe.project.layout import HISTORY_FILE, LAST_EXPORT
 from coe.project.lock import LockState, try_lock
@@ -144,27 +144,31 @@ def test_a_failing_command_expires_every_store(project, history, mistake):
     assert answered_rows.read_answered_rows(history)[0].keys.tolist() == ["own", "new"]
 
 
-def test_an_opt_out_keeps_the_error_budget_the_named_data_and_the_users_files(project, history):
-    named, other = write_export(project, 200), write_export(project, 0)
+def test_expiry_keeps_the_error_budget_the_named_data_and_the_users_files(project, history):
+    named, other = write_export(project, 200), write_export(project, 2)
     own = [write_file(other.with_name("labels.csv")), write_file(project.cache.path("recent/mine/rows.jsonl"))]
     project.cache.path("recent/20200101T000000").symlink_to(own[1].parent)
     (project.folder / "rows.csv").symlink_to(named)
 
-    write_settings(project.folder, ledger={})
+    write_settings(project.folder, ledger={"history_days": 1})
     rounds = read_rounds(coe.open(project.folder).cache)
 
-    assert [path for path in (history, other, named, *own) if path.exists()] == [named, *own]
+    assert [path for path in (other, named, *own) if path.exists()] == [named, *own]
+    assert answered_rows.read_answered_rows(history)[0].keys.tolist() == ["own"]
     assert (rounds.tested_until_s, rounds.released_until_s, rounds.failed_rounds) == (20, 10, 2)
 
 
-@pytest.mark.parametrize(("ledger", "remaining"), [({"input_rows": 100}, [False, True]), ({}, [False, False])])
-def test_an_export_expires_by_default(project, ledger, remaining):
+@pytest.mark.parametrize("ledger", [KEEPING, {}])
+def test_queries_expire_by_age_alone_and_unwanted_ones_are_named(project, history, caplog, ledger):
     exports = [write_export(project, 91), write_export(project, 89)]
     write_settings(project.folder, ledger)
 
     coe.open(project.folder)
 
-    assert [path.exists() for path in exports] == remaining
+    assert [path.exists() for path in exports] == [False, True]
+    assert answered_rows.read_answered_rows(history)[0].keys.tolist() == ["own", "new"]
+    for folder in (history.parent, exports[1].parent):
+        assert (f"{folder} keeps its live queries until they expire" in caplog.text) == (not ledger)
 
 
 def test_an_image_that_the_data_names_expires_afterward(project):
@@ -179,23 +183,21 @@ def test_an_image_that_the_data_names_expires_afterward(project):
     assert not image.parent.exists()
 
 
-def test_a_history_stays_until_its_error_budget_is_recorded(project, history, caplog):
-    write_settings(project.folder, ledger={})
-
+def test_a_history_stays_whole_until_its_error_budget_is_recorded(project, history, caplog):
     with mock.patch.object(os, "replace", side_effect=OSError("No space left")):
         coe.open(project.folder)
-    assert history.exists()
+    assert len(query_times_s(history)) == 2
     assert "No space left" in caplog.text
 
     assert read_rounds(coe.open(project.folder).cache).failed_rounds == 2
-    assert not history.exists()
+    assert len(query_times_s(history)) == 1
 
 
-def test_a_misspelled_key_is_no_opt_out(project, history):
-    write_settings(project.folder, ledger={"input_rows": 100, "histroy_rows": 100})
+def test_a_misspelled_limit_is_not_taken_for_the_default(project, history):
+    write_settings(project.folder, ledger=KEEPING | {"histroy_days": 365})
     with pytest.raises(InvalidInput):
         coe.open(project.folder)
-    assert history.exists()
+    assert len(query_times_s(history)) == 2
 
 
 def test_embeddings_expire_with_their_sample(project):

@@ -141,8 +141,8 @@ def test_the_planned_figures_are_those_of_the_plan(outputs):
     assert max(map(int, re.findall(r"utilization:? (?:at most )?(\d+)%", details))) == round(
         100 * summary["utilization"]["value"]
     )
-    per_million = float(re.search(r"\(\$([\d,.]+) per million queries", details)[1].replace(",", ""))
-    assert per_million == pytest.approx(summary["usd_per_million"], rel=0.01)
+    assert "per million" not in details
+    assert len(details.splitlines()) <= 75
 
 
 def test_the_served_figures_are_those_of_the_traffic(outputs):

@@ -21,7 +21,7 @@ import pytest
 import yaml
 
 import coe
-from coe.members.runners.reply_labels import LabelReader
+from coe.io.llm.reply_classes import class_reader
 from coe.members.servers.server import ServerSpec
 from coe.members.servers.supervisor import Supervisor
 from coe.serving.cluster.local_cluster import free_port
@@ -128,7 +128,7 @@ def test_students_answer_before_vllm_from_its_log_to_the_report(tmp_path, monkey
         answers = [answer for start in range(0, 40, 4) for answer in ask(texts[start : start + 4])]
         escalated = ask(unfamiliar)
 
-    read = LabelReader(CLASSES)
+    read = class_reader(CLASSES)
     pairs = [(answer, read(reply)) for answer, reply in zip(answers, replies[:40], strict=True)]
     assert sum({answer["class"]} == logged for answer, logged in pairs) >= 32
     assert all({answer["class"]} == logged for answer, logged in pairs if answer["tier"] == 2 and logged)

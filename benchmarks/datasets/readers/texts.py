@@ -18,7 +18,7 @@ from numpy.typing import NDArray
 from benchmarks.datasets.readers.columns import column_of
 from coe.errors import InvalidInput, Problem
 from coe.io.data.dataset import content_hashes
-from coe.members.recorded.extract import extraction
+from coe.io.llm.extractors import extraction
 from coe.members.recorded.importing import (
     PredictionOptions,
     Recorded,

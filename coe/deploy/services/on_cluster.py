@@ -70,7 +70,8 @@ def follow_environment(project: ProjectFolder) -> None:
     ):
         return
 
-    from coe.deploy.services.identity import Intent, resolve_service
+    from coe.deploy.services.identity import Intent
+    from coe.deploy.services.resolution import resolve_service
     from coe.serving.cluster.connection import connected  # imports Ray
 
     recalled = project.cache.service
@@ -183,7 +184,8 @@ def collect(
 
 def _from_cluster(project: ProjectFolder, address: str, every_line: bool) -> Found:
     from coe.deploy.http_proxy import proxy_of
-    from coe.deploy.services.identity import Intent, resolve_service
+    from coe.deploy.services.identity import Intent
+    from coe.deploy.services.resolution import resolve_service
     from coe.serving.cluster import (
         applications,  # imports Ray
         node_notes,

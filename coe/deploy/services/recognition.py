@@ -1,7 +1,8 @@
 """Decides which of a cluster's applications serve a project.
 
-A `name` in `coe.yaml` settles this. Without one, the folder's name stands in for it, but two projects may lie in
-folders of one name, and one project in folders of two. The models and the records in `.coe` then decide.
+An application serves the project whose name it was deployed with. Without a `name` in `coe.yaml`, the folder's name
+stands in for it. Unrelated folders can have one name, so the application must then also come from this folder, or run
+one of its models.
 """
 
 from __future__ import annotations
@@ -35,9 +36,7 @@ class Match(IntEnum):
     """It has only the folder's name."""
     COPY = 2
     """It has one of the project's own models, but comes from a folder of another name."""
-    VERSION = 3
-    """It has the folder's name, and other versions of the project's models."""
-    SAME = 4
+    SAME = 3
 
 
 class Recognizer:
@@ -46,13 +45,11 @@ class Recognizer:
     Args:
         project: The project.
         read_pool: Returns its models and classes. That may run them, so it is called only if nothing else decides.
-        route_prefix: The route that a flag or `coe.yaml` asks for, if any.
     """
 
-    def __init__(self, project: ProjectFolder, read_pool: Callable[[], Pool] | None, route_prefix: str | None) -> None:
+    def __init__(self, project: ProjectFolder, read_pool: Callable[[], Pool] | None) -> None:
         self._project = project
         self._read_pool = read_pool
-        self._route_prefix = route_prefix
         self._state = running(project)
 
     @cached_property
@@ -75,11 +72,8 @@ class Recognizer:
 
         if self._has_deployed(application, served.plan):
             return Match.SAME if has_name or not self._is_copy_of(served.plan["name"]) else Match.COPY
-        if has_name and self._shares_model(served.plan["pool"]):
-            return Match.SAME
         if has_name:
-            has_route = served.is_bound or self._route_prefix in (None, served.route_prefix)
-            return Match.VERSION if self._is_version_of(served.plan["pool"], has_route=has_route) else Match.FOLDER_NAME
+            return Match.SAME if self._shares_model(served.plan["pool"]) else Match.FOLDER_NAME
         if served.is_bound:  # the projects in one application often share models
             return Match.NONE
 
@@ -106,20 +100,6 @@ class Recognizer:
         entries = read_index(self._project.cache.folder).services
         originals = [Path(entry.deployed_from) for entry in entries if entry.project == name and entry.deployed_from]
         return any((path / FILE).exists() and path.resolve() != folder for path in originals or [folder.parent / name])
-
-    def _is_version_of(self, pool: Mapping[str, Any], *, has_route: bool) -> bool:
-        """Return whether the project has new versions of a pool's models, for the same clients."""
-        has_model_name = any(member["name"] in self._project.file.models for member in pool["members"])
-        if self._pool is None:
-            return has_model_name and has_route
-
-        # Public models are often named after their checkpoints, so their names change with them.
-        are_public = not (_own_models(pool["members"]) and self._digests(self._pool.members))
-        if are_public:
-            shared = set(pool["classes"]) & set(self._pool.classes)  # a new version may add, drop or rename a class
-            return 2 * len(shared) > len(pool["classes"])
-
-        return has_model_name and has_route and _interface(pool) == _interface(self._pool.model_dump())
 
     def _shares_model(self, pool: Mapping[str, Any], earlier: Iterable[str] = ()) -> bool:
         theirs = _own_models(pool["members"])
@@ -177,12 +157,6 @@ def name_of_folder(folder: Path) -> str:
         return read_project(folder).name or folder.name
     except InvalidInput:
         return folder.name
-
-
-def _interface(pool: Mapping[str, Any]) -> tuple[object, ...]:
-    """Return the inputs and classes that a pool's clients rely on."""
-    columns = {column["name"] for column in pool.get("columns", ())}
-    return pool.get("input_dtype", "float32"), tuple(pool["input_shape"]), columns, set(pool["classes"])
 
 
 def _own_models(members: Iterable[Mapping[str, Any]]) -> set[str]:

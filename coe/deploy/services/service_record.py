@@ -1,7 +1,7 @@
 """The record of a service, which all clones of its project share: releases, pin, measurements and rounds.
 
-It has no rows. It is kept beside the ledger, on the head node and in the ledger's store, and `.coe` caches it.
-A command first merges all copies, and then writes the result back, which also restores the record to a new cluster.
+It has no rows. The head node holds the master, and its lock orders the deployments. `.coe` and the ledger's store hold
+backups. A backup gives back what a replaced head has lost, but what a backup lacks never leaves the master.
 """
 
 from __future__ import annotations
@@ -28,11 +28,9 @@ from coe.deploy.services.stop_requests import describe_process
 from coe.errors import CoeError, check_version, command_application
 from coe.io.storage import files
 from coe.io.storage.migrations import migrate
-from coe.io.storage.versioned import read_fields, write_fields
 from coe.project.cache import file_digest
 from coe.project.folder import Notify, ProjectFolder, locked, service_name
 from coe.project.history import HISTORY_VERSION, SAMPLES, History, Release, read_history, write_history
-from coe.project.layout import LAST_PIN
 from coe.project.release_files import is_stored, store_file, stored_path
 from coe.project.rounds import Rounds, merge_rounds, read_rounds
 from coe.project.running import running
@@ -131,9 +129,6 @@ class SharedRecord:
         record = ServiceRecord(history=history, rounds=read_rounds(cache), results=results)
         content = record.model_dump_json().encode()
 
-        if history.pinned is not None:
-            write_fields(cache.path(LAST_PIN), {"pinned_s": history.pinned_s})
-
         self._share_files(student_files.items())
         if self._head is not None and self._on_head not in (None, record):
             with self._tolerating("written on the head node"):
@@ -208,18 +203,10 @@ class SharedRecord:
 
         merged = history.merged(copy.history)
         if is_ours and merged != history:
-            if not history.releases and self._has_held_pin(merged):
-                self._notify("warning: .coe/releases was deleted, which ends the service's pin for every clone")
-                merged = merged.without_pin()
             write_history(cache, merged)
 
         merge_rounds(cache, copy.rounds)
         self.has_new_measurements |= adopt_results(cache, copy.results)
-
-    def _has_held_pin(self, history: History) -> bool:
-        """Return whether this folder once had a history's pin, which distinguishes it from a fresh clone."""
-        path = self._project.cache.path(LAST_PIN)
-        return path.exists() and read_fields(path)["pinned_s"] == history.pinned_s
 
     def _find_file(self, name: str, sha256: str) -> Path | None:
         """Return an intact copy of a file in `.coe`, after taking it from the project or the head node if necessary."""
@@ -327,7 +314,8 @@ def shared_record(
         if (address := _service_address(project)) is not None:
             with suppress(Exception):  # Ray has many errors of its own. The command reports them with the ledger.
                 require_answer(address)
-                from coe.deploy.services.identity import Intent, resolve_service
+                from coe.deploy.services.identity import Intent
+                from coe.deploy.services.resolution import resolve_service
                 from coe.serving.cluster import served_plans  # imports Ray
                 from coe.serving.cluster.connection import connected
 

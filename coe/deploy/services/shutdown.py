@@ -73,7 +73,8 @@ def stop_local_cluster(project: ProjectFolder) -> bool:
 def _stop_application(project: ProjectFolder, address: str, notify: Notify) -> bool:
     """Let a service finish its queries and close its ledger, and return whether it was running."""
     from coe.deploy.head_folder import head_folder
-    from coe.deploy.services.identity import Intent, resolve_service
+    from coe.deploy.services.identity import Intent
+    from coe.deploy.services.resolution import resolve_service
     from coe.serving.cluster import applications  # imports Ray
     from coe.serving.cluster.connection import connected
 
@@ -112,7 +113,8 @@ def _stop_application(project: ProjectFolder, address: str, notify: Notify) -> b
 
 def served_as(project: ProjectFolder, state: RunningService) -> str:
     """Return the name of the project's application on the connected cluster, or an empty string."""
-    from coe.deploy.services.identity import Intent, resolve_service
+    from coe.deploy.services.identity import Intent
+    from coe.deploy.services.resolution import resolve_service
 
     identity = resolve_service(project, Intent(address=state.address))
     return "" if identity.served is None else identity.service.application
@@ -129,7 +131,8 @@ def describe_other_service(project: ProjectFolder, address: str | None = None) -
     if address is None or not is_reachable(address):
         return ""
 
-    from coe.deploy.services.identity import Intent, resolve_service
+    from coe.deploy.services.identity import Intent
+    from coe.deploy.services.resolution import resolve_service
     from coe.serving.cluster.connection import connected  # imports Ray
 
     try:

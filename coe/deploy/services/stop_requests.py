@@ -72,7 +72,8 @@ def _find_service_id(project: ProjectFolder, address: str | None, command: tuple
     if not address:
         return ""
 
-    from coe.deploy.services.identity import Intent, resolve_service
+    from coe.deploy.services.identity import Intent
+    from coe.deploy.services.resolution import resolve_service
     from coe.serving.cluster.connection import connected  # imports Ray
 
     intent = Intent("change", lambda name: Command(command[0], *command[1:], "--name", name), address)

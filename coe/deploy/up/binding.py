@@ -16,8 +16,9 @@ from functools import partial
 
 from coe.deploy.bound_updates import bound_application
 from coe.deploy.services.deployable import deployable
-from coe.deploy.services.identity import Intent, resolve_service
+from coe.deploy.services.identity import Intent
 from coe.deploy.services.project import ClassifierProject
+from coe.deploy.services.resolution import resolve_service
 from coe.deploy.services.service_record import SharedRecord, locked_record
 from coe.deploy.up.deployment import Deployment, PackagedPlan, fit, locked_service, package
 from coe.deploy.up.entrance import Entrance, builder_entrance

@@ -23,10 +23,12 @@ from functools import cached_property, partial
 from coe.deploy.blueprint import Blueprint
 from coe.deploy.services.deployable import Deployable, missing_data, recorded_deployment
 from coe.deploy.services.deployed_files import has_file_record, record_files
-from coe.deploy.services.identity import Identity, Intent, register_service, resolve_service
+from coe.deploy.services.identity import Identity, Intent
 from coe.deploy.services.on_cluster import remember
 from coe.deploy.services.other_applications import announce_start, announce_update, warn_of_second_fleet
 from coe.deploy.services.project import ClassifierProject
+from coe.deploy.services.registry import register_service
+from coe.deploy.services.resolution import resolve_service
 from coe.deploy.services.service_record import SharedRecord, locked_record
 from coe.deploy.services.shared_results import share_observations
 from coe.deploy.services.stop_requests import watch_requests

@@ -22,9 +22,10 @@ from coe.deploy.services.deployable import Deployable, missing_data
 from coe.deploy.services.deployed_files import has_file_record
 from coe.deploy.services.deployment_record import RECORD_FILE
 from coe.deploy.services.foreground import find_foreground
-from coe.deploy.services.identity import Identity, Intent, resolve_service, stated_route
+from coe.deploy.services.identity import Identity, Intent
 from coe.deploy.services.other_applications import announce_update, find_place
 from coe.deploy.services.project import ClassifierProject
+from coe.deploy.services.resolution import resolve_service, stated_route
 from coe.deploy.services.rollout import (
     CONFIG,
     change_to,

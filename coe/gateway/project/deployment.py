@@ -8,8 +8,9 @@ from typing import Any
 
 from coe.deploy.flow import stop_conflicts
 from coe.deploy.ray_llm import end_companions
-from coe.deploy.services.identity import Intent, resolve_service
+from coe.deploy.services.identity import Intent
 from coe.deploy.services.other_applications import announce_start, announce_update, find_place
+from coe.deploy.services.resolution import resolve_service
 from coe.deploy.services.rollout import CONFIG, change_to, cluster_here, environment, refuse_taken_ports, service_of
 from coe.deploy.services.shared_serve import join_serve
 from coe.deploy.services.stop_requests import watch_requests

@@ -8,7 +8,7 @@ tasks       items to a network's inputs, its outputs to probabilities, and the p
 embeddings  the task of a sentence encoder with a head of scikit-learn
 language_model  the task of a prompted language model, which uses:
     chat_template, prompts    the prompt's text and tokens
-    replies, reply_labels     the forms in which the model names a class, and their tokens
+    replies, label_tokens     the forms in which the model names a class, and their tokens
     label_tree                scores from the probabilities of these tokens
     label_likelihood          the passes through the model; shared_prefix has those of most decoders
     reply_check               the comparison with generated replies

@@ -22,10 +22,10 @@ from coe.members.hub.chat_template import Chat, MissingVariable, render_chat
 from coe.members.hub.classes import ClassMap, class_words
 from coe.members.hub.engines import Inputs, Network
 from coe.members.hub.label_likelihood import ReplyNetwork
+from coe.members.hub.label_tokens import LabelTokens, UnusableWord
 from coe.members.hub.label_tree import NO_CLASS, LabelTree, Tokens
 from coe.members.hub.prompts import PromptEncoder
 from coe.members.hub.replies import MOST, PROBES, Form, ReplySample, common_forms, find_mention
-from coe.members.hub.reply_labels import ReplyLabels, UnusableWord
 from coe.members.hub.shared_prefix import SharedPrefix, UnsupportedModel
 from coe.members.hub.source import CONFIG, Source, in_a_line
 from coe.members.hub.tasks import WEIGHTLESS
@@ -72,7 +72,7 @@ class LanguageModel(Texts):
         # A log without scores makes the service return none, so nothing depends on the other classes' likelihoods.
         is_greedy = options.decoding == "greedy" or (options.decoding is None and source.member.logged == "answers")
         context = "" if self.config.is_encoder_decoder else self.chat.prompt
-        self.labels = ReplyLabels(
+        self.labels = LabelTokens(
             self._tokenizer, context, self._is_chat, self._words, options.reply_start, self._end_tokens(), is_greedy
         )
         try:
@@ -264,7 +264,7 @@ class LanguageModel(Texts):
 
     # --- The model's own replies --------------------------------------------------------------------------------------
 
-    def learn_replies(self, labels: ReplyLabels) -> LabelTree:
+    def learn_replies(self, labels: LabelTokens) -> LabelTree:
         """Return the replies to score. If the words as written are improbable, add the forms that the model writes."""
         tree = labels.tree()
         rows = self._rows(PROBES)
@@ -330,7 +330,7 @@ class LanguageModel(Texts):
         leading: Collection[int] = {*outputs[:, -1].astype(int), *np.argsort(-outputs[:, :-1])[:, :2].ravel()}
         return tree.only(leading)
 
-    def _generate(self, rows: Sequence[TokenRow], labels: ReplyLabels) -> list[Tokens]:
+    def _generate(self, rows: Sequence[TokenRow], labels: LabelTokens) -> list[Tokens]:
         longest = max(len(row["input_ids"]) for row in rows)
         room = checkpoint.NO_LIMIT if self.config.is_encoder_decoder else self._model_limit - longest
         max_tokens = max(1, min(START_TOKENS + self._written_tokens, room - len(labels.given)))

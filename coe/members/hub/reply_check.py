@@ -12,9 +12,9 @@ from typing import Any
 from coe.errors import Problem, Remedy
 from coe.io.storage.proposed_keys import ModelKeys
 from coe.members.checks.logged_answers import compared_rows
+from coe.members.hub.label_tokens import UnusableWord
 from coe.members.hub.language_model import LanguageModel
 from coe.members.hub.replies import PROBES, ReplySample
-from coe.members.hub.reply_labels import UnusableWord
 
 GENERATED_ROWS = 16
 SHOWN_CHARACTERS = 120
@@ -82,7 +82,7 @@ def _remedy(task: LanguageModel, items: Sequence[str], sample: ReplySample) -> s
 
 
 def _candidates(task: LanguageModel, sample: ReplySample) -> Iterator[tuple[ModelKeys, dict[str, Any]]]:
-    """Yield keys for the model's entry, each with its change to the `ReplyLabels`."""
+    """Yield keys for the model's entry, each with its change to the `LabelTokens`."""
     given = task.labels.start.rstrip(" ")
     mentions = [mention for mention in sample.mentions if mention is not None]
 

@@ -18,7 +18,7 @@ from coe.errors import InvalidInput, Problem, Unavailable
 from coe.io.data.cells import WHOLE
 from coe.io.data.labels import alike, listed, spelled
 from coe.io.data.table import plainly_named
-from coe.members.recorded.extract import extraction
+from coe.io.llm.extractors import extraction
 from coe.members.recorded.importing import (
     PredictionOptions,
     Recorded,

@@ -40,13 +40,12 @@ from coe.io.data.labels import in_yaml, listed
 from coe.io.llm.answers import without_late_answers
 from coe.io.llm.base_url import CHAT, OpenAIAddress
 from coe.io.llm.dialect import Dialect
+from coe.io.llm.reply_classes import Classes, class_reader
 from coe.io.llm.retry_after import retry_after_s
 from coe.io.llm.thinking import strip_thinking
 from coe.members.base import Batch, BatchReply, Runner, row_numbers
 from coe.members.hub.classes import class_words
 from coe.members.remote import resolved
-from coe.members.runners.reply_labels import Classes, LabelReader
-from coe.members.runners.reply_parsing import reader
 from coe.members.shorthand import OpenAIOptions
 from coe.types import Member, Pool, Probabilities
 from coe.utils.backoff import Backoff
@@ -132,15 +131,16 @@ class OpenAIRunner(Runner):
             raise InvalidInput(Problem(f"{self._where}: options", "give extract or pattern, not both"))
 
         has_own_rule = not o.model_fields_set.isdisjoint({"extract", "pattern", "normalise", "letters"})
-        if o.extract == "label" or (not has_own_rule and (o.classes or member.logged or member.traits.is_server)):
-            return LabelReader(pool.classes, self._words)
+        reads_labels = not has_own_rule and (o.classes or member.logged or member.traits.is_server)
+        extract = "label" if reads_labels else o.extract
 
         try:
-            read = reader(self._words, extract=o.extract, pattern=o.pattern, normalise=o.normalise, letters=o.letters)
+            return class_reader(
+                pool.classes, self._words, extract=extract, pattern=o.pattern, normalise=o.normalise, letters=o.letters
+            )
         except InvalidInput as error:
             found = [Problem(f"{self._where}: options: {p.where}", p.rule, p.found, p.remedy) for p in error.problems]
             raise InvalidInput(found) from None
-        return lambda reply: frozenset(() if (answer := read(reply)) is None else [answer])
 
     def load(self) -> None:
         """Open connections, without sending a request. `InvalidInput` where the key's variable is not set."""

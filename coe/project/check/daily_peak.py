@@ -10,7 +10,7 @@ from coe.ledger.report.views.month import load_warnings, unpriced_autoscaling_ad
 from coe.placement.month import can_shrink, has_nodes_to_release, with_daily_cycle
 from coe.placement.request import PlanRequest
 from coe.project.folder import ProjectFolder
-from coe.project.stages.stored_results import stored_notes
+from coe.project.stages.stored_advice import stored_notes
 from coe.types import Plan
 from coe.types.loads import TYPICAL_PEAK_TO_MEAN
 from coe.types.notes import Note

@@ -55,7 +55,7 @@ def solver_notes(plan: Plan) -> Iterator[Note]:
 
 
 def fleet_notes(plan: Plan, scaling: Scaling) -> Iterator[Note]:
-    """Yield the ceiling with the error that it absorbs, and a line for each standby that it cuts short."""
+    """Yield the ceiling with the error that it absorbs, and the standbys that it cuts short."""
     if all(placement.api is not None for placement in plan.placements):
         return
 
@@ -63,14 +63,14 @@ def fleet_notes(plan: Plan, scaling: Scaling) -> Iterator[Note]:
     yield Note("max_cost_below_plan" if is_too_low else "cost_ceiling", cost_ceiling_line(plan, scaling))
 
     fleet = Fleet.of(plan, scaling)
-    for standby in plan.standbys:
-        replicas = _replicas_in_outage(plan, fleet, standby)
-        if not fleet.can_afford(replicas):
-            yield Note(
-                "ceiling_cuts_standby",
-                f"At the peak load, the ceiling allows only part of {standby.placement.deployment}, a fallback, or "
-                f"none of it. To allow it all, {_remedy(plan, fleet.rent_usd_per_hour(replicas))}.",
-            )
+    outages = {standby.placement.deployment: _replicas_in_outage(plan, fleet, standby) for standby in plan.standbys}
+    cut = {name: replicas for name, replicas in outages.items() if not fleet.can_afford(replicas)}
+    if cut:
+        yield Note(
+            "ceiling_cuts_standby",
+            f"At the peak load, the ceiling allows only part of the fallback {' or '.join(cut)}, or none of it. "
+            f"To allow it all, {_remedy(plan, max(map(fleet.rent_usd_per_hour, cut.values())))}.",
+        )
 
 
 def standby_notes(plan: Plan, scaling: Scaling, pinned: Collection[str]) -> Iterator[Note]:

@@ -12,7 +12,7 @@ from coe.cost.money import dollars, monthly
 from coe.placement.request import PlanRequest
 from coe.placement.trade_offs import cheaper_leader, gain_on, monthly_rent_usd, unused_rows
 from coe.project.stages.pipeline import Stages
-from coe.project.stages.stored_results import stored_advice
+from coe.project.stages.stored_advice import stored_advice
 from coe.types import Plan
 from coe.types.cascades import gain_line, points
 from coe.types.notes import Note

@@ -11,7 +11,7 @@ from coe.placement.request import PlanRequest
 from coe.placement.schedule import schedule
 from coe.project.folder import ProjectFolder
 from coe.project.stages.http_path import slower_path_cause
-from coe.project.stages.stored_results import stored_advice
+from coe.project.stages.stored_advice import stored_advice
 from coe.types import Plan
 from coe.types.notes import Note
 

@@ -11,7 +11,6 @@ from coe.cost.estimate import VNNI_SPEEDUP
 from coe.cost.instance_types import full_type, has_vnni
 from coe.cost.money import dollars, monthly
 from coe.errors import CoeError, Command
-from coe.io.storage import files
 from coe.placement.corrections import corrected_profiles
 from coe.placement.effort import Effort
 from coe.placement.fleet import cheapest_fleet
@@ -74,12 +73,11 @@ def find_cheaper_types(plans: Plans, plan: Plan, request: PlanRequest) -> Cheape
     tiers = (plan.cascade.unmonitored.tiers, request.cascades[0].tiers)
     candidates = request.for_cascades(*(cascade for cascade in request.cascades if cascade.tiers in tiers))
     search = _TypeSearch(plans, plan, candidates.for_price_only())
-    cheaper = project.cache.get(
+    cheaper = project.cache.get_json(
         CHEAPER_TYPES_FILE,
         {"plan": plan.fingerprint(), "timings": digest(project.file.timings), "prices": digest(*unlisted)},
-        compute=lambda: search.run(unlisted),
-        read=lambda path: CheaperTypes.model_validate_json(files.read_text(path)),
-        write=lambda path, result: files.write_text(path, result.model_dump_json()),
+        CheaperTypes,
+        lambda: search.run(unlisted),
     )
     return cheaper if cheaper.names else None
 
@@ -186,8 +184,4 @@ def int8_notes(plans: Plans, plan: Plan) -> Iterator[Note]:
             yield Note(
                 "vnni_unknown",
                 f"{model} with VNNI. If {offer.node_type} lacks that, it is about {slowdown} than planned. {measure}",
-            )
-        elif not times.used_vnni and has_vnni(offer):
-            yield Note(
-                "vnni_may_be_faster", f"{model} without VNNI, so it may be faster on {offer.node_type}. {measure}"
             )

@@ -22,7 +22,7 @@ from coe.project.folder import ProjectFolder, showing
 from coe.project.stages.distillation import Distillation
 from coe.project.stages.embeddings import embedding_once
 from coe.project.stages.pipeline import Stages
-from coe.project.stages.stored_results import stored_notes, stored_result
+from coe.project.stages.stored_advice import stored_notes
 from coe.types import Cascade, Front, Plan
 from coe.types.notes import Note
 from coe.types.observations import ObservedReach
@@ -139,4 +139,4 @@ def learning_curve(project: ProjectFolder, students: Distillation, front: Front)
             return measure_learning_curve(recipe, students.training_set, folder, texts, held_out.y, front.epsilon)
 
     inputs = (fingerprint(student, project.folder), students.data_fingerprint, front.epsilon)
-    return stored_result(project.cache, "learning-curve", LearningCurve | None, inputs, measure)
+    return project.cache.get_result("learning-curve", LearningCurve | None, inputs, measure)

@@ -3,7 +3,6 @@
 from __future__ import annotations
 
 from coe.cost.money import dollars, monthly
-from coe.io.storage import files
 from coe.placement.owned_fleet import FleetUse, OwnedFleet, assess_fleet, owned_offers
 from coe.placement.request import PlanRequest
 from coe.project.folder import ProjectFolder
@@ -21,12 +20,11 @@ def find_owned_fleet(project: ProjectFolder, plan: Plan, request: PlanRequest) -
     if request.is_hypothetical:
         return assess_fleet(plan, request, offers)
 
-    return project.cache.get(
+    return project.cache.get_json(
         OWNED_FLEET_FILE,
         {"plan": plan.fingerprint()},
-        compute=lambda: assess_fleet(plan, request, offers),
-        read=lambda path: OwnedFleet.model_validate_json(files.read_text(path)),
-        write=lambda path, result: files.write_text(path, result.model_dump_json()),
+        OwnedFleet,
+        lambda: assess_fleet(plan, request, offers),
     )
 
 

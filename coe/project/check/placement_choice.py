@@ -9,10 +9,9 @@ from pydantic import TypeAdapter
 from coe.ledger.report.views.placement_table import PlacementOption, placement_lines, placement_section
 from coe.ledger.report.views.sections import Section
 from coe.placement.placement_options import placement_options, with_fleet_prices
-from coe.project.cache import ProjectCache
+from coe.project.cache import RESULTS, ProjectCache
 from coe.project.folder import showing
 from coe.project.stages.plans import Plans
-from coe.project.stages.stored_results import RESULTS
 from coe.types import Plan
 
 _CALLS_FILE = f"{RESULTS}/placement-calls.json"

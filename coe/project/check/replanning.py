@@ -30,7 +30,7 @@ from coe.project.load.settings import LEDGER
 from coe.project.served_plan import last_served
 from coe.project.stages.pipeline import Stages
 from coe.project.stages.plans import Plans
-from coe.project.stages.stored_results import stored_advice
+from coe.project.stages.stored_advice import stored_advice
 from coe.project.stages.trial import describe_rent
 from coe.types import Offer, Placement, Plan, Profiles
 from coe.types.base import significant

@@ -45,6 +45,7 @@ from coe.project.check.notebook_view import check_html
 from coe.project.check.outage_text import outages_as_dicts
 from coe.project.check.owned_gpus import headline, owned_fleet_lines
 from coe.project.check.paid_notes import paid_capacity_line
+from coe.project.check.plan_details import fleet_lines, other_load_lines, source_lines
 from coe.project.check.plan_text import latency_line, node_list, passed_over, placement_comparison
 from coe.project.check.recall_text import agreement_lines, recall_lines, recall_warning, worst_recall_line
 from coe.types.loads import LoadCurve
@@ -128,29 +129,30 @@ class Check(CheckFindings):
             self._warning_paragraph(),
         )
 
-    def details(self) -> str:
-        """Return the summary, the sources of the saving, the load, the alternatives and all notes."""
+    def details(self, *alternatives: str) -> str:
+        """Return the summary, the sources of the saving, the load, the fleet and all notes.
+
+        Args:
+            alternatives: Paragraphs on other placements and cascades, to show below the fleet.
+        """
         breakdown = saving_breakdown(self.plan)
         cpu_time = "" if self.cpu_time is None else f"{self.cpu_time}."
 
         facts = _join_paragraphs(
-            [self.summary_text()],
-            cost_table(self.summary),
+            [self.summary_text(), self._labeled_accuracy_line(), *self.by_class(), self.monitoring],
             [] if breakdown is None else breakdown.text(),
-            [self._labeled_accuracy_line(), *self.by_class(), self.monitoring],
             [*self.load_lines(), cpu_time],
+            fleet_lines(self.plan),
+            *([paragraph] for paragraph in alternatives),
+            other_load_lines(self.plan),
         )
 
         # The line on a constant load has the advice on autoscaling.
         notes = (note for note in self.all_notes if note.code != "autoscaling" or self.plan.month is not None)
         note_lines = [f"  - {note}" for note in notes if note.text not in facts]
-        data_lines = [] if self.found is None else [f"  {line}" for line in str(self.found).splitlines()]
+        data = "" if self.found is None else f"Data: {'; '.join(str(self.found).splitlines())}"
 
-        return _join_paragraphs(
-            [facts],
-            ["Notes", *note_lines] if note_lines else [],
-            ["Data", *data_lines] if data_lines else [],
-        )
+        return _join_paragraphs([facts], ["Notes", *note_lines] if note_lines else [], [data, *source_lines(self.plan)])
 
     def as_dict(self) -> dict[str, object]:
         """Return the result as JSON-compatible values, as `coe check --json` prints it."""

@@ -11,7 +11,7 @@ from coe.errors import Infeasible
 from coe.placement.request import PlanRequest
 from coe.placement.schedule import schedule
 from coe.project.stages.pipeline import Stages
-from coe.project.stages.stored_results import stored_advice
+from coe.project.stages.stored_advice import stored_advice
 from coe.types import Plan
 
 MIN_SHARE = 0.5

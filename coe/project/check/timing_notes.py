@@ -28,7 +28,7 @@ from coe.project.offers import named_offers
 from coe.project.stages.deployments import measurement_file
 from coe.project.stages.pipeline import Stages
 from coe.project.stages.pricing import PROFILES_FILE
-from coe.project.stages.stored_results import stored_notes
+from coe.project.stages.stored_advice import stored_notes
 from coe.project.stages.unused_gpus import UnusedGpus, hidden_gpus
 from coe.types import Plan
 from coe.types.base import significant
@@ -39,14 +39,6 @@ def timing_notes(project: ProjectFolder, stages: Stages, plan: Plan, request: Pl
     """Yield the notes. Those about a model are limited to the plan's models and the reference model."""
     used_models = {*plan.cascade.members, plan.workload.reference}
     nodes = stages.timings.node_profiles()
-
-    for model, times in nodes.cpu_times.items():
-        if model in used_models and times.wait_s:
-            wait_ms = significant(1000 * times.wait_s[min(times.wait_s)], 2)
-            yield Note(
-                "model_waits",
-                f"{model} waits {wait_ms} ms per call (network or sleep), which adds latency and occupies its replica.",
-            )
 
     for server in stages.timings.servers():
         if server.member.name in used_models:

@@ -34,7 +34,6 @@ from coe.project.check.replanning import replanning_notes
 from coe.project.check.result import Check, LabeledAccuracy
 from coe.project.check.scaling_notes import ceiling_line, ceiling_notes, cold_start_notes
 from coe.project.check.simpler_option import find_simpler_option
-from coe.project.check.size_notes import size_notes
 from coe.project.check.timing_notes import timing_notes
 from coe.project.folder import ProjectFolder
 from coe.project.keys.clients import check_moderation, client_notes
@@ -47,7 +46,7 @@ from coe.project.stages import hub_models
 from coe.project.stages.long_texts import certified_length_notes, window_limit_notes
 from coe.project.stages.not_certified import NotCertified
 from coe.project.stages.pipeline import Stages
-from coe.project.stages.stored_results import stored_advice, stored_notes
+from coe.project.stages.stored_advice import stored_advice, stored_notes
 from coe.types import Plan
 from coe.types.notes import Note, with_code
 
@@ -156,7 +155,6 @@ def _notes(
     yield from certified_length_notes(plan, stages.inputs.rows.x)
     yield from stages.predictions.notes()
     yield from timing_notes(project, stages, plan, request)
-    yield from size_notes(plan)
     yield from late_replica_notes(plan, request)
     yield from solver_notes(plan)
     yield from http_path_notes(project, plan, request)

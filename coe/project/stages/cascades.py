@@ -51,7 +51,7 @@ from coe.project.stages.not_certified import NotCertified, explain_failure, reca
 from coe.project.stages.predictions import Predictions
 from coe.project.stages.pricing import Pricing
 from coe.project.stages.requirements import Requirements
-from coe.project.stages.stored_results import have_built_in_rules, stored_result
+from coe.project.stages.stored_advice import have_built_in_rules
 from coe.project.stages.timings import Timings
 from coe.types import Cascade, Front, Looks, Workload
 from coe.types.tables import PredictionTable
@@ -138,7 +138,7 @@ class Cascades:
         absent = sorted(without)
         name = f"reduced-{digest(cascade.members, absent)[:16]}"
         inputs = (front, self._predictions.table(), cascade, absent)
-        return stored_result(self._project.cache, name, Cascade | None, inputs, compute)
+        return self._project.cache.get_result(name, Cascade | None, inputs, compute)
 
     def _front_of(self, cascade: Cascade) -> Front:
         """Return the first front that has tested one of the `certified` cascades."""
@@ -413,7 +413,7 @@ class Cascades:
             return True
 
         if table.duplicates:
-            stored_result(self._project.cache, name, bool, (front, table, table.duplicates), check)
+            self._project.cache.get_result(name, bool, (front, table, table.duplicates), check)
 
     def _fronts_to_certify(self, front: Front) -> Sequence[Front]:
         earlier = self._earlier_fronts(self._front_file)
@@ -472,11 +472,11 @@ class Cascades:
             return compute()
 
         cache = self._project.cache
-        passed = stored_result(cache, name, tuple[Cascade, ...], (front, table, looks), compute)
+        passed = cache.get_result(name, tuple[Cascade, ...], (front, table, looks), compute)
 
         # The next call comes with this test on record, and has the same result.
         if _looks_of(passed) != looks:
-            stored_result(cache, name, tuple[Cascade, ...], (front, table, _looks_of(passed)), lambda: passed)
+            cache.get_result(name, tuple[Cascade, ...], (front, table, _looks_of(passed)), lambda: passed)
         return passed
 
     def _error_budget(self) -> ErrorBudget:

@@ -10,7 +10,6 @@ from coe.io.storage.versioned import write_fields
 from coe.members.embedding_store import EmbeddingStore, storing_embeddings
 from coe.project.folder import ProjectFolder
 from coe.project.layout import EMBEDDED_DATA, EMBEDDINGS
-from coe.project.stages.stored_results import stored_result
 
 
 def embedding_once(project: ProjectFolder, step: str = "") -> AbstractContextManager[EmbeddingStore]:
@@ -35,4 +34,4 @@ def delete_other_embeddings(project: ProjectFolder, texts: Sequence[str]) -> Non
             cache.make_folder()
             write_fields(cache.path(EMBEDDED_DATA), {"file": data_file})  # the rest expires with that file
 
-    stored_result(cache, "embedded-texts", None, ascii((data_file, texts)), delete)
+    cache.get_result("embedded-texts", None, ascii((data_file, texts)), delete)

@@ -6,7 +6,6 @@ their `transformers` pipelines and run on a sample, which gives early results.
 
 from __future__ import annotations
 
-import json
 from collections.abc import Iterator, Sequence
 from contextlib import suppress
 from functools import partial
@@ -59,9 +58,12 @@ def with_extra_classes(pool: Pool, folder: Path, cache: ProjectCache) -> Pool:
 
     inputs = {"classes": digest(*pool.classes)}
     inputs |= {f"model {member.name}": fingerprint(member, folder) for member in from_hub}
-    if cache.is_fresh(CLASSES_FILE, inputs):
-        return pool.model_copy(update={"classes": tuple(cache.read_json(CLASSES_FILE))})
 
+    classes = cache.get_json(CLASSES_FILE, inputs, tuple[str, ...], lambda: _all_classes(pool, from_hub, folder))
+    return pool.model_copy(update={"classes": classes})
+
+
+def _all_classes(pool: Pool, from_hub: Sequence[Member], folder: Path) -> tuple[str, ...]:
     def extra_classes(pool: Pool) -> list[tuple[str, ...]]:
         return gathered(*(make_runner(member, pool, folder).inner.further_classes for member in from_hub))
 
@@ -70,10 +72,8 @@ def with_extra_classes(pool: Pool, folder: Path, cache: ProjectCache) -> Pool:
         extended = pool.model_copy(update={"classes": (*pool.classes, *longest)})
         with suppress(CoeError):
             extra_classes(extended)  # fails if the models name their extra classes differently
-            pool = extended
-
-    cache.store_text(CLASSES_FILE, inputs, json.dumps(pool.classes))
-    return pool
+            return extended.classes
+    return pool.classes
 
 
 def _has_fixed_classes(member: Member) -> bool:

@@ -2,7 +2,6 @@
 
 from __future__ import annotations
 
-import json
 from collections.abc import Iterator
 from contextlib import suppress
 from dataclasses import replace
@@ -17,7 +16,6 @@ from coe.io.data.dataset import DataSet, content_hashes
 from coe.io.data.input_tensors import flat_dtype, join_tensors
 from coe.io.data.integers import as_integers, integer_rule
 from coe.io.data.rounding import WHOLE_BELOW, refuse_joined
-from coe.io.storage import files
 from coe.members.code import fingerprint
 from coe.members.shorthand import member_from
 from coe.project.cache import digest
@@ -95,12 +93,11 @@ def _needs_integers(project: ProjectFolder, x: NDArray[Any]) -> bool:
     with suppress(CoeError):  # invalid models are reported when they are loaded
         members = [member_from(name, entry, project.folder) for name, entry in project.file.models.items()]
         return any(
-            project.cache.get(
+            project.cache.get_json(
                 f"input-dtypes/{digest(member.name)[:16]}.json",
                 {"model": fingerprint(member, project.folder), "rows": digest(*content_hashes(largest))},
-                compute=partial(_probe, project, member, largest),
-                read=lambda path: json.loads(files.read_text(path)),
-                write=lambda path, result: files.write_text(path, json.dumps(result)),
+                bool,
+                partial(_probe, project, member, largest),
             )
             for member in members
             if member.traits.loads_torch_module

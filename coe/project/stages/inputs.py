@@ -2,7 +2,6 @@
 
 from __future__ import annotations
 
-import json
 from collections.abc import Callable, Iterator, Sequence
 from contextlib import suppress
 from dataclasses import replace
@@ -13,7 +12,6 @@ from coe.errors import CoeError, Command, InvalidInput, Problem, Remedy, gathere
 from coe.io.data.dataset import DataSet, content_hashes, positions_of, read_data
 from coe.io.data.labels import listed, spelled
 from coe.io.data.table_files import is_table, parts_by_content
-from coe.io.storage import files
 from coe.io.storage.proposed_keys import DataKeys
 from coe.members.code import fingerprint
 from coe.members.deployment_entry import with_corrected_reading
@@ -36,7 +34,7 @@ from coe.project.stages.model_inputs import model_inputs, with_text_columns
 from coe.project.stages.round_files import StoredRound, stored_round
 from coe.types import BEST, Member, Pool
 from coe.types.notes import Note, with_code
-from coe.types.pool import Column
+from coe.types.pool import Column, ScoreScale
 from coe.types.tables import PredictionTable
 from coe.types.token_limits import TokenLimit
 
@@ -250,12 +248,11 @@ class Inputs:
             return member
 
         folder = self._project.folder
-        scale = self._project.cache.get(
+        scale = self._project.cache.get_json(
             f"score-scales/{digest(member.name)[:16]}.json",
             {"model": fingerprint(member, folder)},
-            compute=lambda: infer_score_scale(member, pool, folder, self._file_rows.x[:TRIAL_ROWS]),
-            read=lambda path: json.loads(files.read_text(path)),
-            write=lambda path, scale: files.write_text(path, json.dumps(scale)),
+            ScoreScale | None,
+            lambda: infer_score_scale(member, pool, folder, self._file_rows.x[:TRIAL_ROWS]),
         )
         return member.model_copy(update={"score": scale})
 
@@ -286,12 +283,11 @@ class Inputs:
     def _classes_of(self, member: Member, pool: Pool) -> tuple[str, ...]:
         """Return the class names that a model provides. They are cached, since loading it may be slow."""
         folder = self._project.folder
-        names = self._project.cache.get(
+        names = self._project.cache.get_json(
             REFERENCE_CLASSES_FILE,
             {"model": fingerprint(member, folder)},
-            compute=lambda: list(own_classes(member, pool, folder, self._file_rows.x[:2])),
-            read=lambda path: list(json.loads(files.read_text(path))),
-            write=lambda path, names: files.write_text(path, json.dumps(names)),
+            list[str],
+            lambda: list(own_classes(member, pool, folder, self._file_rows.x[:2])),
         )
         return tuple(names)
 

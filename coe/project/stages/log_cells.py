@@ -14,10 +14,10 @@ from coe.errors import InvalidInput, Problem
 from coe.io.data.dataset import DataSet
 from coe.io.data.labels import listed, spelled
 from coe.io.data.records import is_gap, number
+from coe.io.llm.reply_classes import Classes, class_reader
 from coe.io.llm.thinking import strip_thinking
 from coe.members.base import make_runner
 from coe.members.hub.classes import class_words
-from coe.members.runners.reply_labels import Classes, LabelReader
 from coe.project.folder import ProjectFolder, location
 from coe.types import BoolArray, Member, Pool, Probabilities
 
@@ -157,7 +157,7 @@ class LogCells:
 
     def _live_reader(self) -> Callable[[str], Classes]:
         if not self._member.traits.is_chat:
-            return LabelReader(self.pool.classes, self._words)
+            return class_reader(self.pool.classes, self._words)
 
         from coe.members.runners.openai_runner import OpenAIRunner  # httpx is slow to import
 

@@ -2,7 +2,6 @@
 
 from __future__ import annotations
 
-import json
 from collections.abc import Iterator, Sequence
 from dataclasses import replace
 from functools import partial
@@ -99,12 +98,11 @@ def token_limits(project: ProjectFolder, pool: Pool) -> tuple[TokenLimit, ...]:
 
 
 def _token_limit(project: ProjectFolder, member: Member, pool: Pool) -> TokenLimit:
-    stored = project.cache.get(
+    stored = project.cache.get_json(
         f"token-limits/{digest(member.name)[:16]}.json",
         {"model": fingerprint(member, project.folder), "classes": digest(*pool.classes, *pool.labels)},
-        compute=partial(_read_limit, project.folder, member, pool),
-        read=_read_json,
-        write=_write_json,
+        Any,
+        partial(_read_limit, project.folder, member, pool),
     )
 
     path = f"{TOKENIZERS}/{digest(stored['tokenizer'])[:16]}.json"
@@ -266,12 +264,11 @@ def _consequence(project: ProjectFolder, member: Member) -> str:
 def _cached_count(
     project: ProjectFolder, pool: Pool, member: Member, rows: NDArray[Any], rows_fingerprint: str
 ) -> list[int]:
-    return project.cache.get(
+    return project.cache.get_json(
         f"long-texts/{digest(member.name)[:16]}.json",
         {"data": rows_fingerprint, "model": fingerprint(member, project.folder)},
-        compute=partial(_count_long_rows, project.folder, member, pool, rows),
-        read=_read_json,
-        write=_write_json,
+        Any,
+        partial(_count_long_rows, project.folder, member, pool, rows),
     )
 
 
@@ -284,11 +281,3 @@ def _count_long_rows(folder: Path, member: Member, pool: Pool, rows: NDArray[Any
         batch_count, limit = runner.inner.count_long_texts(runner.inputs(rows[start : start + _BATCH_ROWS]))
         count += batch_count
     return [count, limit]
-
-
-def _read_json(path: Path) -> Any:
-    return json.loads(files.read_text(path))
-
-
-def _write_json(path: Path, content: Any) -> None:
-    files.write_text(path, json.dumps(content))

@@ -2,7 +2,6 @@
 
 from __future__ import annotations
 
-import json
 from collections.abc import Sequence
 from contextlib import suppress
 from pathlib import Path
@@ -95,9 +94,6 @@ def with_text_columns(member: Member, data: Data, is_record: bool) -> Member:
 def _trained_columns(members: Sequence[Member], folder: Path, cache: ProjectCache) -> list[ColumnNames]:
     """Return the columns that each model was trained on. They are cached, since loading a model may take seconds."""
     inputs = {f"model {member.name}": fingerprint(member, folder) for member in members}
-    if cache.is_fresh(COLUMNS_FILE, inputs):
-        return [tuple(names) for names in cache.read_json(COLUMNS_FILE)]
-
-    columns = [trained_columns(member, folder) for member in members]
-    cache.store_text(COLUMNS_FILE, inputs, json.dumps(columns))
-    return columns
+    return cache.get_json(
+        COLUMNS_FILE, inputs, list[ColumnNames], lambda: [trained_columns(member, folder) for member in members]
+    )

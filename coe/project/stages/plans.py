@@ -32,7 +32,7 @@ from coe.placement.reach_evidence import current_reaches
 from coe.placement.request import SPLIT, PlanRequest
 from coe.placement.schedule import PINNED_UTILIZATIONS, peak_plan, schedule
 from coe.placement.what_if import UTILIZATION_KEYS, apply_changes
-from coe.project.cache import digest, file_digest
+from coe.project.cache import RESULTS, digest, file_digest
 from coe.project.folder import ProjectFolder, location, showing
 from coe.project.keys.placement_key import parse_placement
 from coe.project.keys.what_if_placement import WHAT_IF, split_placement
@@ -48,13 +48,12 @@ from coe.project.stages.predictions import Predictions
 from coe.project.stages.pricing import PROFILES_FILE, Pricing
 from coe.project.stages.reference_answers import PREDICTIONS_FILE
 from coe.project.stages.requirements import Requirements
-from coe.project.stages.stored_baseline import store_baseline_inputs
-from coe.project.stages.stored_results import (
-    RESULTS,
+from coe.project.stages.stored_advice import (
     have_built_in_rules,
     stored_advice,
     unless_known_infeasible,
 )
+from coe.project.stages.stored_baseline import store_baseline_inputs
 from coe.project.stages.timings import Timings
 from coe.types import Cascade, Plan, Pool, Prices
 from coe.types.observations import Observations, ObservedReach

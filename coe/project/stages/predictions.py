@@ -45,7 +45,7 @@ from coe.project.stages.reference_answers import PREDICTIONS_FILE
 from coe.project.stages.row_outputs import RowOutputs, run_models
 from coe.project.stages.self_contained import is_self_contained, packages_fingerprint
 from coe.types import Member, Pool
-from coe.types.notes import Note, dump_notes, load_notes, with_code
+from coe.types.notes import Note, with_code
 from coe.types.strata import Strata
 from coe.types.tables import PredictionTable
 from coe.utils.release import release_id
@@ -418,14 +418,7 @@ class Predictions:
 
     def _test_notes(self, test: str, member: Member, run: Callable[[], Iterable[Note]]) -> list[Note]:
         """Return the warnings of a test, which runs once for each version of a model."""
-        cache = self._project.cache
-        name, inputs = self._test_record(test, member)
-        if cache.is_fresh(name, inputs):
-            return load_notes(cache.read_json(name))
-
-        warnings = list(run())
-        cache.store_text(name, inputs, json.dumps(dump_notes(warnings)))
-        return warnings
+        return self._project.cache.get_notes(*self._test_record(test, member), run)
 
     def _discard(self, changed: list[str], cached: PredictionTable, fingerprints: Mapping[str, str]) -> None:
         """Remove the cached predictions of the changed models, and give those models a new revision."""

@@ -2,7 +2,6 @@
 
 from __future__ import annotations
 
-import json
 from collections.abc import Iterator
 from contextlib import closing, suppress
 from functools import partial
@@ -19,7 +18,7 @@ from coe.members.hub.source import Source
 from coe.project.cache import digest
 from coe.project.folder import ProjectFolder
 from coe.types import Member, Pool
-from coe.types.notes import Note, dump_notes, load_notes, with_code
+from coe.types.notes import Note, with_code
 
 SCORED_ROWS = 64
 """The rows among which those for generation are chosen."""
@@ -63,24 +62,20 @@ def _record(kind: str, project: ProjectFolder, pool: Pool, member: Member) -> tu
 
 
 def _prompt_warnings(project: ProjectFolder, pool: Pool, member: Member) -> list[Note]:
-    name, inputs = _record("prompts", project, pool, member)
-    if project.cache.is_fresh(name, inputs):
-        return load_notes(project.cache.read_json(name))
+    def read_prompt() -> Iterator[Note]:
+        with closing(make_runner(member, pool, project.folder)) as runner, suppress(CoeError):  # timing reports these
+            runner.inner.load_without_weights()
+            yield from with_code("costly_prompt", runner.inner.notes())
 
-    warnings = []
-    with closing(make_runner(member, pool, project.folder)) as runner, suppress(CoeError):  # timing it reports these
-        runner.inner.load_without_weights()
-        warnings = list(with_code("costly_prompt", runner.inner.notes()))
-
-    project.cache.store_text(name, inputs, json.dumps(dump_notes(warnings)))
-    return warnings
+    return project.cache.get_notes(*_record("prompts", project, pool, member), read_prompt)
 
 
 def _warnings(project: ProjectFolder, pool: Pool, member: Member, x: Batch) -> list[Note]:
     name, inputs = _record("replies", project, pool, member)
-    if project.cache.is_fresh(name, inputs):
-        return load_notes(project.cache.read_json(name))
+    return project.cache.get_notes(name, inputs, lambda: _read_replies(project, pool, member, x))
 
+
+def _read_replies(project: ProjectFolder, pool: Pool, member: Member, x: Batch) -> list[Note]:
     # The choice depends on the texts alone, not on their order.
     rows = np.unique(content_hashes(x), return_index=True)[1][:SCORED_ROWS]
 
@@ -91,6 +86,4 @@ def _warnings(project: ProjectFolder, pool: Pool, member: Member, x: Batch) -> l
         warnings = list(with_code("unconfirmed_replies", runner.inner.check_replies(runner.inputs(x[rows]))))
         warnings += with_code("costly_prompt", runner.inner.notes())
     project.progress(step, 1, 1)
-
-    project.cache.store_text(name, inputs, json.dumps(dump_notes(warnings)))
     return warnings

@@ -13,8 +13,7 @@ from coe.ledger.report.pricing.measured_baseline import BaselineSolver
 from coe.ledger.report.sums.usage import Usage
 from coe.placement.request import PlanRequest
 from coe.placement.served_baseline import BaselineInputs, baseline_inputs, baseline_key, solve_baseline
-from coe.project.cache import ProjectCache, digest
-from coe.project.stages.stored_results import RESULTS
+from coe.project.cache import RESULTS, ProjectCache, digest
 from coe.types import Plan
 
 BASELINE_FILE = f"{RESULTS}/baseline.json"

@@ -17,13 +17,13 @@ from pydantic import ValidationError
 
 from coe.errors import InvalidInput, Unavailable
 from coe.io.data.dataset import content_hashes, read_data
+from coe.io.llm.reply_classes import class_reader
 from coe.io.storage.files import read_predictions, write_predictions
 from coe.members import base, code
 from coe.members.base import Checked, make_runner
 from coe.members.fees import item_fees_usd
 from coe.members.predict import answered, predict
 from coe.members.runners.openai_runner import OpenAIRunner
-from coe.members.runners.reply_parsing import reader
 from coe.members.shorthand import member_from
 from coe.types import ABSTAINED, MISSING_VOTE, Member, Pool, TokenPrice
 
@@ -419,24 +419,24 @@ COLOURS = ("red", "green", "dark green")
     ],
 )
 def test_replies_are_read_as_said(options: dict[str, Any], reply: str, expected: int | None) -> None:
-    assert reader(COLOURS, **options)(reply) == expected
+    assert class_reader(COLOURS, **{"extract": "choice"} | options)(reply) == {expected} - {None}
 
 
 @given(st.lists(st.text("abcXYZ é1", min_size=1).map(str.strip).filter(bool), min_size=2, unique_by=str.casefold))
 def test_every_class_reads_as_itself_and_only_where_it_alone_is_mentioned(names: list[str]) -> None:
-    read, mention = reader(names), reader(names, extract="mention")
+    read, mention = class_reader(names, extract="choice"), class_reader(names, extract="mention")
     for number, name in enumerate(names):
-        assert read(f" {name}. ") == number
-        assert mention(f"it is '{name}'!") == number
+        assert read(f" {name}. ") == {number}
+        assert mention(f"it is '{name}'!") == {number}
 
 
 def test_classes_that_cannot_be_told_apart_are_refused() -> None:
     with pytest.raises(InvalidInput, match="class 'Red.': cannot be distinguished from 'red'"):
-        reader(("red", "Red."))
+        class_reader(("red", "Red."), extract="choice")
     with pytest.raises(InvalidInput, match="class '1.0': cannot be distinguished from '1'"):
-        reader(("1", "1.0"), normalise="number")
+        class_reader(("1", "1.0"), extract="choice", normalise="number")
     with pytest.raises(InvalidInput, match="supports at most 26 classes, got 27 classes"):
-        reader([f"c{i}" for i in range(27)], letters=True)
+        class_reader([f"c{i}" for i in range(27)], extract="choice", letters=True)
 
 
 # --- From texts to a prediction table ---------------------------------------------------------------------------------

@@ -17,7 +17,7 @@ class UnusableWord(Exception):
 
 
 @dataclass(frozen=True)
-class ReplyLabels:
+class LabelTokens:
     """Tokenizes and decodes the replies to one prompt.
 
     Attributes:

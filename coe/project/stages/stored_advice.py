@@ -1,9 +1,7 @@
-"""Small results in `.coe` that only save time, so that an unchanged project needs no solver and no second test.
+"""The keys under which the searches for a plan request are cached, so that an unchanged project needs no solver.
 
-A result is stored under the fingerprint of the complete values that it was computed from. A field that is added to one
-of them therefore counts without further code. Results that depend on the user's own code are never stored.
-
-The printed text is not stored, since it also depends on the ledger, the date and the machine.
+Results that depend on the user's own code are never stored. Nor is the printed text, since it also depends on the
+ledger, the date and the machine.
 """
 
 from __future__ import annotations
@@ -18,44 +16,18 @@ from coe.cascade.rules import is_built_in
 from coe.errors import Infeasible
 from coe.io.storage import files
 from coe.placement.request import PlanRequest
-from coe.project.cache import ProjectCache
+from coe.project.cache import ProjectCache, result_key
 from coe.project.folder import ProjectFolder, showing
 from coe.types import Cascade
-from coe.types.fingerprints import fingerprint_of
 from coe.types.notes import Note, dump_notes, load_notes
 
-RESULTS = "results"
-
 T = TypeVar("T")
-
-
-def stored_result(cache: ProjectCache, name: str, kind: Any, inputs: object, compute: Callable[[], T]) -> T:
-    """Return a stored result, or compute it and try to store it.
-
-    Args:
-        cache: The project's `.coe` folder.
-        name: The result's name. Only its latest value is kept.
-        kind: Its type, which pydantic converts from and to JSON.
-        inputs: Everything that `compute` reads.
-        compute: A pure function that computes it.
-    """
-    file_name = f"{RESULTS}/{name}.json"
-    key = {"values": fingerprint_of(inputs)}
-    adapter: TypeAdapter[T] = TypeAdapter(kind)
-
-    return cache.read_or_compute(
-        file_name,
-        key,
-        compute=compute,
-        read=lambda path: adapter.validate_json(files.read_text(path)),
-        write=lambda path, result: files.write_text(path, adapter.dump_json(result, by_alias=True).decode()),
-    )
 
 
 def stored_advice(
     project: ProjectFolder, name: str, kind: Any, request: PlanRequest, compute: Callable[[], T], *inputs: object
 ) -> T:
-    """Return `stored_result` for a function of a request and of other inputs."""
+    """Return `ProjectCache.get_result` for a function of a request and of other inputs."""
 
     def shown() -> T:
         with showing(project, "pricing alternatives"):
@@ -63,7 +35,7 @@ def stored_advice(
 
     if not _can_store(request):
         return shown()
-    return stored_result(project.cache, name, kind, (_values_of(request), inputs), shown)
+    return project.cache.get_result(name, kind, (_values_of(request), inputs), shown)
 
 
 def stored_notes(
@@ -83,8 +55,7 @@ def unless_known_infeasible(cache: ProjectCache, name: str, request: PlanRequest
     if not _can_store(request):
         return compute()
 
-    file_name = f"{RESULTS}/{name}.json"
-    key = {"values": fingerprint_of(_values_of(request))}
+    file_name, key = result_key(name, _values_of(request))
     adapter = TypeAdapter(tuple[tuple[str, ...], tuple[str, ...]])
     if cache.is_fresh(file_name, key):
         raise Infeasible(*adapter.validate_json(files.read_text(cache.path(file_name))))

@@ -1,6 +1,6 @@
-r"""The class that a language model's whole reply states. Logs and live replies are read by this one rule.
+r"""The class that a language model's reply states. Logs and live replies are read by `class_reader`.
 
-After any thinking is removed, the first of these forms that names a class decides:
+Its default rule removes any thinking. Then the first of these forms that names a class decides:
 
     unsafe                          the whole reply, in any letter case and with any punctuation around it
     unsafe\nS1                      its first lines
@@ -18,12 +18,16 @@ import re
 import string
 from collections import defaultdict
 from collections.abc import Callable, Iterable, Iterator, Mapping, Sequence
+from functools import partial
 
+from coe.errors import InvalidInput, Problem
 from coe.io.data.labels import folded, spelled
 from coe.io.llm.answers import LONGEST, read_choice
+from coe.io.llm.extractors import extraction, last_match, only_mention
 from coe.io.llm.thinking import MISTRAL_START, THINKING_START, strip_thinking
 
 _AROUND = string.whitespace + ".,;:!?\"'`*_()[]{}“”‘’"
+_AROUND_EXTRACTED = string.whitespace + ".,;:!?\"'`*()[]"
 _MARKUP = re.compile(r"[\"'`*{}]")
 _SEPARATOR = re.compile(r" ?([:<>]) ?")
 _END_TOKENS = re.compile(r"<\|\w{1,30}\|>|</s>|<end_of_turn>|<eos>")
@@ -52,16 +56,76 @@ Classes = frozenset[int]
 _NONE: Classes = frozenset()
 
 
-class LabelReader:
-    """Finds the classes that replies state.
+def class_reader(
+    classes: Sequence[str],
+    words: Sequence[str] | None = None,
+    *,
+    extract: str = "label",
+    pattern: str | None = None,
+    normalise: str = "none",
+    letters: bool = False,
+) -> Callable[[str], Classes]:
+    """Return a function from a reply to the indices of the classes that it states: one, none, or several.
 
     Args:
         classes: The names of the classes.
         words: What the model writes for each class. A word takes precedence over another class's name.
-    """
+        extract: ``label`` for the default rule, which ignores the next three arguments. Otherwise ``choice`` for a
+            stated answer, ``mention`` for the only class that occurs, or an extractor of `coe.io.llm.extractors`.
+        pattern: A regular expression with one group, whose last match replaces the extractor.
+        normalise: Applies to the answer and to the words before they are compared.
+        letters: Whether the answer is a letter, with A for the first class.
 
-    def __init__(self, classes: Sequence[str], words: Sequence[str] | None = None) -> None:
-        words = [_without_thinking(word) for word in words or classes]
+    Raises:
+        InvalidInput: The pattern is invalid, or two classes cannot be told apart.
+    """
+    words = words or classes
+    if extract == "label":
+        return _LabelReader(classes, words)
+
+    names = _letters(len(words)) if letters else list(map(spelled, words))
+    take, spelling = extraction("whole" if extract in ("choice", "mention") else extract, normalise)
+    if pattern is not None:
+        take = last_match(pattern)
+    elif extract == "mention":
+        take = only_mention(names)
+    elif extract == "choice":
+        take = partial(_choice_or_whole, names)
+
+    def key(text: str) -> str:
+        return spelling(text.strip(_AROUND_EXTRACTED)).casefold()
+
+    index: dict[str, int] = {}
+    for number, name in enumerate(names):
+        if (other := index.setdefault(key(name), number)) != number:
+            rule = f"cannot be distinguished from '{words[other]}'"
+            remedy = "choose another value for normalise, or use letters"
+            raise InvalidInput(Problem(f"class '{name}'", rule, remedy=remedy))
+
+    def read(reply: str) -> Classes:
+        answer = take(spelled(reply))
+        number = None if answer is None else index.get(key(answer))
+        return _NONE if number is None else frozenset([number])
+
+    return read
+
+
+def _letters(count: int) -> list[str]:
+    if count > len(string.ascii_uppercase):
+        remedy = "extract the class names instead"
+        raise InvalidInput(Problem("letters", "supports at most 26 classes", f"{count} classes", remedy))
+    return list(string.ascii_uppercase[:count])
+
+
+def _choice_or_whole(names: Sequence[str], reply: str) -> str:
+    return read_choice(reply, names) or reply
+
+
+class _LabelReader:
+    """The default rule."""
+
+    def __init__(self, classes: Sequence[str], words: Sequence[str]) -> None:
+        words = [_without_thinking(word) for word in words]
         self._names = [name for name in dict.fromkeys([*words, *classes]) if name]
         self._max_lines = max((name.count("\n") + 1 for name in self._names), default=1)
         self._indexes = [

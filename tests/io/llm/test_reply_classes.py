@@ -6,8 +6,8 @@ import httpx
 import numpy as np
 import pytest
 
+from coe.io.llm.reply_classes import class_reader
 from coe.members.runners.openai_runner import OpenAIRunner
-from coe.members.runners.reply_labels import LabelReader
 from coe.types import Member, Pool
 
 CLASSES = ("safe", "unsafe")
@@ -64,7 +64,7 @@ REPLIES = [
 
 @pytest.mark.parametrize(("reply", "words", "expected"), REPLIES)
 def test_a_reply_states_its_class(reply, words, expected):
-    assert [CLASSES[index] for index in sorted(LabelReader(CLASSES, words)(reply))] == expected.split()
+    assert [CLASSES[index] for index in sorted(class_reader(CLASSES, words)(reply))] == expected.split()
 
 
 def live_answer(reply, **options):
@@ -94,7 +94,7 @@ def test_an_entry_without_words_keeps_the_rule_of_its_stored_answers():
 def test_no_text_raises_or_yields_a_class_that_it_does_not_contain():
     draw = random.Random(0)
     pieces = [*"{}[]<>/:,.\"'\\\n -", "safe", "<think>", "</think>", "score", "Answer", "The text is ", "or", "\ud800"]
-    read = LabelReader(CLASSES)
+    read = class_reader(CLASSES)
 
     for _ in range(2000):
         reply = "".join(draw.choices(pieces, k=draw.randint(0, 12)))
