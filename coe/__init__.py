@@ -47,7 +47,7 @@ if TYPE_CHECKING:
     from coe.members.predict import predict, predictions
     from coe.members.profiling.estimate import estimated_profiles
     from coe.placement.api import plan
-    from coe.placement.simulator.trial import simulate
+    from coe.placement.simulator.simulation import simulate
     from coe.scoring.jobs.api import score
     from coe.types import Cascade, Costs, Front, Member, Plan, Pool, Prices, Profiles, Tier, Workload
     from coe.types.tables import PredictionTable
@@ -87,7 +87,7 @@ _HOME = {
     "route": "coe.cascade.evaluate",
     "score": "coe.scoring.jobs.api",
     "search": "coe.cascade.search",
-    "simulate": "coe.placement.simulator.trial",
+    "simulate": "coe.placement.simulator.simulation",
     "write": "coe.io.storage.files",
 }
 """Public name -> its module, with the name there where it is another one."""

@@ -50,17 +50,17 @@ def simulate_ledger() -> None:
     from coe.ledger import Ledger
     from coe.ledger.report.sums.window import extent
     from coe.placement.simulator.arrivals import poisson, stream
-    from coe.placement.simulator.trial import Trial
+    from coe.placement.simulator.simulation import Simulator
     from coe.types import Scenario
 
     project = coe.open(".")
     settings = project.file.service
     plan = project.plan()
     rows = project.predictions().split("test")
-    trial = Trial(plan, project.profiles(), rows, Scenario().with_scaling(settings.scaling))
+    simulator = Simulator(plan, project.profiles(), rows, Scenario().with_scaling(settings.scaling))
 
     steps = [STEP_S * n + poisson(stream(n, "arrivals"), rate, STEP_S) for n, rate in enumerate(RATES_PER_S)]
-    records = trial.run(np.concatenate(steps), with_records=True).records
+    records = simulator.run(np.concatenate(steps), with_records=True).records
 
     ledger = Ledger(
         Path(".coe/ledger/router.jsonl"), plan.fingerprint(), START_S, settings.ledger, lambda: START_S, "one"

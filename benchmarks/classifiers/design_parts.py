@@ -24,7 +24,7 @@ from benchmarks.figures import publish
 from benchmarks.planning.check_time import TWO_GPU_TYPES
 from benchmarks.planning.recorded_project import write_recorded_project
 from coe.cascade.certify import certify_all
-from coe.cascade.layouts import best_threshold_path
+from coe.cascade.lineups import best_threshold_path
 from coe.cascade.prepared import PreparedSample
 from coe.cascade.search import planned_test
 from coe.cascade.space import Space

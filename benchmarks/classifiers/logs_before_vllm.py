@@ -43,9 +43,9 @@ from coe.members.embedding_store import storing_embeddings
 from coe.placement.corrections import reweighted
 from coe.placement.request import PlanRequest
 from coe.placement.schedule import schedule
-from coe.project.layout import EMBEDDINGS
 from coe.project.stages.error_budget import LOOKS_FILE, SAMPLES_FILE
 from coe.project.stages.plans import PLAN_FILE
+from coe.project.store_entries import EMBEDDINGS
 from coe.types import ABSTAINED, Cascade
 from coe.types.observations import ObservedReach
 from coe.types.tables import PredictionTable

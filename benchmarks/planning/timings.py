@@ -34,7 +34,7 @@ from benchmarks.planning.timing_projects import PROJECTS
 from coe.deploy.up.load_test import drive
 from coe.ledger import read_ledger
 from coe.placement.solver.cpu_time import planned_cpu_time
-from coe.project.layout import LEDGER
+from coe.project.store_entries import LEDGER
 from coe.types import FloatArray, Plan
 from coe.types.records import BatchRun
 

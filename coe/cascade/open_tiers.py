@@ -16,7 +16,7 @@ from coe.types import BoolArray, Claim, FloatArray, IntArray, Tier
 from coe.types.tables import Outputs
 
 COARSE_THRESHOLDS = 60
-"""The steps of a tier while layouts are compared, and of a path without `Space.fine_thresholds`."""
+"""The steps of a tier while lineups are compared, and of a path without `Space.fine_thresholds`."""
 FINE_THRESHOLDS = 200
 _GATE_FOLDS = 5
 _UNSEEN_LOSSES = 1.0

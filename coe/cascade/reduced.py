@@ -5,8 +5,8 @@ calibration split and tested in that order on the certification split (fixed-seq
 
 **The error budget is separate.** For each absent voter, the probability of a false certificate is at most the front's
 delta, over all attempts on the same rows. The main test is not changed. It decides which cascade is served, though,
-and it uses the same rows. So a path depends only on the *layout* of a cascade, that is, the models of its tiers, and
-the level is divided among all layouts of the front that have the voter (Bonferroni correction).
+and it uses the same rows. So a path depends only on the *lineup* of a cascade, that is, the models of its tiers, and
+the level is divided among all lineups of the front that have the voter (Bonferroni correction).
 """
 
 from __future__ import annotations
@@ -48,9 +48,9 @@ class ReducedCascades:
         points = (*front.candidates, *front.path)
         self._attempt = attempt_fingerprint([point.cascade for point in points], self._sample, self._guarantee)
 
-        # The cheapest cascade of each layout has the loosest thresholds.
+        # The cheapest cascade of each lineup has the loosest thresholds.
         by_falling_cost = sorted(points, key=lambda point: -point.cost_per_1k)
-        self._loosest = {_layout(point.cascade): point.cascade for point in by_falling_cost}
+        self._loosest = {_lineup(point.cascade): point.cascade for point in by_falling_cost}
 
     def certify(self, cascade: Cascade, without: Collection[str]) -> Cascade | None:
         """Return the loosest reduced cascade that meets the guarantee, or None if there is none.
@@ -59,13 +59,13 @@ class ReducedCascades:
             cascade: A certified cascade of the front.
             without: The absent models.
         """
-        layout = _layout(cascade)
-        if cascade.certificate is None or layout not in self._loosest:
+        lineup = _lineup(cascade)
+        if cascade.certificate is None or lineup not in self._loosest:
             return None
 
-        key = layout, frozenset(without)
+        key = lineup, frozenset(without)
         if key not in self._results:
-            self._results[key] = self._certify(self._loosest[layout], without, cascade.certificate.looks)
+            self._results[key] = self._certify(self._loosest[lineup], without, cascade.certificate.looks)
 
         reduced = self._results[key]
         return None if reduced is None else _with_dispatch_of(reduced, cascade)
@@ -76,8 +76,8 @@ class ReducedCascades:
         if not path:
             return None
 
-        layouts = sum(set(without) <= set(cascade.members) for cascade in self._loosest.values())
-        level = self._front.delta * looks.part(self._attempt) / layouts
+        lineups = sum(set(without) <= set(cascade.members) for cascade in self._loosest.values())
+        level = self._front.delta * looks.part(self._attempt) / lineups
 
         best: tuple[Cascade, Outcome] | None = None
         if path[0].members == (guarantee.reference,) and guarantee.epsilon >= 0:
@@ -206,7 +206,7 @@ def _has_open_vote(cascade: Cascade, table: PredictionTable) -> bool:
     return any(why_always_accepts(tier, table, len(cascade.voters(n))) for n, tier in tiers if tier.rule == "vote")
 
 
-def _layout(cascade: Cascade) -> Hashable:
+def _lineup(cascade: Cascade) -> Hashable:
     """Return what the router's calls depend on. Staged dispatch changes the votes that a later tier carries."""
     return tuple(
         (tier.members, tier.carry, tier.dispatch if cascade.is_carried(number) else "")

@@ -2,9 +2,9 @@
 
 Three searches run. The exhaustive one (`coe.cascade.exhaustive`) yields the Pareto front of cost and accuracy, and the
 candidates for certification. The others yield paths from strict to loose, of which `certify` tests one: the thresholds
-of one layout (`coe.cascade.layouts`), which needs few rows, or cascades with pooled votes (`coe.cascade.path`).
+of one lineup (`coe.cascade.lineups`), which needs few rows, or cascades with pooled votes (`coe.cascade.path`).
 
-A second path would take statistical power from the first. The layout search exists because a limit of 1% allows two
+A second path would take statistical power from the first. The lineup search exists because a limit of 1% allows two
 errors in 200 rows, where an exhaustive search finds lucky fits. The search that is expected to certify the cheapest
 cascade gets most of the error budget. The exhaustive and the pooled one are discounted for luck, more so on fewer rows.
 """
@@ -38,8 +38,8 @@ from coe.cascade.counts import PairedCounts, can_measure_recall, with_labels_of_
 from coe.cascade.evaluate import route
 from coe.cascade.exhaustive import SearchResult, exhaustive_search
 from coe.cascade.forecast import PlannedTest
-from coe.cascade.layouts import ThresholdPath, best_threshold_path
 from coe.cascade.leakage import check_no_leakage, item_hashes
+from coe.cascade.lineups import ThresholdPath, best_threshold_path
 from coe.cascade.path import pooled_path
 from coe.cascade.prepared import PreparedSample
 from coe.cascade.rare_classes import automatic_limits, likely_current_model, recall_losses

@@ -8,7 +8,7 @@ SLO may decide what is tested, so the best simple cascade is always among the ca
 from __future__ import annotations
 
 from coe.cascade.candidates import evenly_spaced, min_safety_margin
-from coe.cascade.layouts import best_threshold_path
+from coe.cascade.lineups import best_threshold_path
 from coe.cascade.prepared import PreparedSample
 from coe.cascade.search import planned_test
 from coe.cascade.space import Space

@@ -14,8 +14,8 @@ from coe.cascade.candidates import MAIN_SHARE, by_cost, ordered_candidates, pare
 from coe.cascade.certify import CERTIFICATION_SPLIT, initial_levels
 from coe.cascade.counts import PairedCounts, class_losses, p_value, reference_answers
 from coe.cascade.evaluate import route
-from coe.cascade.layouts import best_threshold_path
 from coe.cascade.leakage import item_hashes
+from coe.cascade.lineups import best_threshold_path
 from coe.cascade.open_tiers import GateLearner
 from coe.cascade.prepared import PreparedSample
 from coe.cascade.search import SPLIT, ClassLimits, class_limits, planned_test
@@ -51,7 +51,7 @@ def threshold_front(
         delta: The allowed probability of a false certificate.
         max_class_loss: The largest allowed drop in recall, as for `coe.search`.
         gates: Fits learned gates. By default, none is tried.
-        rules: The deferral rules to allow. The default is all of `coe.cascade.layouts.RULES`.
+        rules: The deferral rules to allow. The default is all of `coe.cascade.lineups.RULES`.
         fine_thresholds: As in `coe.Space`.
     """
     sample = predictions.split(SPLIT)

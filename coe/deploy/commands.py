@@ -41,7 +41,7 @@ if TYPE_CHECKING:
     from coe.deploy.up.deployment import Deployment
     from coe.ledger.report.types import Report
     from coe.ledger.report.views.trade_offs import TradeOffs
-    from coe.placement.simulator.trial import Trial
+    from coe.placement.simulator.simulation import Simulator
     from coe.project.check.result import Check
     from coe.project.folder import Notify
     from coe.project.kind import Load, WhatIf
@@ -171,13 +171,13 @@ class Classifiers(ProjectKind):
         return priced
 
     def simulate(self, options: SimulateOptions) -> Output:
-        from coe.placement.simulator.trial import Simulation
+        from coe.placement.simulator.simulation import Simulation
 
-        trial = self._trial(self._scenario(options))
-        arrival_s = _arrival_times(options, trial.plan)
+        simulator = self._simulator(self._scenario(options))
+        arrival_s = _arrival_times(options, simulator.plan)
 
         step = "simulating"
-        expected_s = trial.lasts_s(len(arrival_s))
+        expected_s = simulator.lasts_s(len(arrival_s))
         if expected_s > LONG_SIMULATION_S:
             step += (
                 f" {len(arrival_s):,} queries, which takes about {expected_s / 60:.0f} min "
@@ -185,8 +185,8 @@ class Classifiers(ProjectKind):
             )
         self.project.progress(step, 0, 1)
 
-        run = trial.run(arrival_s, progress=partial(self.project.progress, step))
-        simulation = Simulation(trial.plan, (run,))
+        run = simulator.run(arrival_s, progress=partial(self.project.progress, step))
+        simulation = Simulation(simulator.plan, (run,))
         failure = None if simulation.verdict.kept else GateExceeded([str(simulation.verdict)])
         if options.as_json:
             figures = json_text([{**asdict(run.figures), "engine": run.engine}])
@@ -196,9 +196,9 @@ class Classifiers(ProjectKind):
     def dashboard(self, load_per_s: float | None) -> Callable[[Notify], None]:
         from coe.deploy.up.simulated_page import SimulatedTraffic, serve_dashboard
 
-        trial = self._trial(scenario=None)
+        simulator = self._simulator(scenario=None)
         progress = partial(self.project.progress, "simulating recent traffic")
-        traffic = SimulatedTraffic(trial, load_per_s or trial.plan.workload.rate_per_s, progress)
+        traffic = SimulatedTraffic(simulator, load_per_s or simulator.plan.workload.rate_per_s, progress)
         return partial(serve_dashboard, traffic)
 
     def _scenario(self, options: SimulateOptions) -> Scenario | None:
@@ -211,10 +211,10 @@ class Classifiers(ProjectKind):
             return None
         return Scenario().with_scaling(scaling)
 
-    def _trial(self, scenario: Scenario | None) -> Trial:
+    def _simulator(self, scenario: Scenario | None) -> Simulator:
         """Set up a simulation of the plan on the test rows, or on the certification rows if there are none."""
         from coe.placement.corrections import reweighted
-        from coe.placement.simulator.trial import Trial
+        from coe.placement.simulator.simulation import Simulator
 
         results = self.results
         plan, table, profiles = run_as_reader(
@@ -224,7 +224,7 @@ class Classifiers(ProjectKind):
         rows = table.split("test" if (table.splits == "test").any() else "certification")
         rows = reweighted(rows, self.results.stages.plans.observed_reaches())
         listed_types = tuple(offer.node_type for offer in self.results.stages.plans.prices.offers)
-        return Trial(plan, profiles, rows, scenario, listed_types=listed_types)
+        return Simulator(plan, profiles, rows, scenario, listed_types=listed_types)
 
     def up(
         self, *, local: bool = False, address: str | None = None, replace: bool = False, notify: Notify = lambda _: None
@@ -356,7 +356,7 @@ def _next_step(check: Check, project: ClassifierProject) -> str:
 def _arrival_times(options: SimulateOptions, plan: Plan) -> FloatArray:
     """Return the arrival times to simulate, in seconds: those of a trace, or else Poisson arrivals."""
     from coe.placement.simulator.arrivals import poisson, replay, stream
-    from coe.placement.simulator.trial import DURATION_S
+    from coe.placement.simulator.simulation import DURATION_S
     from coe.project.traces import read_trace
 
     if options.trace is None:

@@ -20,7 +20,7 @@ from coe.serving.cluster.autoscaler import AutoscalerState, read_autoscaler
 from coe.serving.cluster.cancellation import raise_if_cancelled
 from coe.serving.cluster.nodes import Node, living
 from coe.serving.cluster.pending_replicas import PendingReplicas
-from coe.serving.gpu_layout import read_reservations
+from coe.serving.gpu_shares import read_reservations
 from coe.serving.replica_discovery import Replicas
 
 

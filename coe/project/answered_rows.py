@@ -17,7 +17,7 @@ from coe.cascade.rounds import OWN_ROWS_S, AnsweredRows
 from coe.errors import InvalidInput, NewerVersion, Problem, check_version
 from coe.ledger.input_sample import content_of
 from coe.ledger.sums_file import replace_file
-from coe.project.layout import HELD_OUT_FILE, TRAINING_FILE
+from coe.project.store_entries import HELD_OUT_FILE, TRAINING_FILE
 
 _VERSION = 2
 _COLUMNS = tuple(field.name for field in fields(AnsweredRows) if field.name != "x")

@@ -20,10 +20,10 @@ from coe.errors import CoeError, InvalidInput, Problem, check_version
 from coe.io.storage import files
 from coe.io.storage.permissions import PRIVATE, private_folder
 from coe.io.storage.versioned import VERSION
-from coe.project.layout import ENTRIES, MANIFEST, entry_of, is_per_service
 from coe.project.lock import LockState, hold_lock, try_lock
 from coe.project.reading import lock_reader
 from coe.project.services import Service, read_index
+from coe.project.store_entries import ENTRIES, MANIFEST, entry_of, is_per_service
 from coe.types.fingerprints import fingerprint_of
 from coe.types.notes import Note, dump_notes, load_notes
 from coe.utils.release import release_id
@@ -42,8 +42,8 @@ Fingerprints = Mapping[str, str]
 class ProjectCache:
     """The cached results of one project.
 
-    Reading takes no lock. How a file is written follows from its role in `coe.project.layout`: a cache is skipped if
-    the project is busy or cannot be written, and anything else waits for the lock.
+    Reading takes no lock. How a file is written follows from its role in `coe.project.store_entries`: a cache is
+    skipped if the project is busy or cannot be written, and anything else waits for the lock.
     """
 
     service: Service | None = None
@@ -62,7 +62,7 @@ class ProjectCache:
         private_folder(self.folder)
 
     def path(self, name: str) -> Path:
-        """Return the path of a file in `.coe`. It must be declared in `coe.project.layout`."""
+        """Return the path of a file in `.coe`. It must be declared in `coe.project.store_entries`."""
         entry_of(name)
         return (self._service_folder if is_per_service(name) else self.folder) / name
 

@@ -12,8 +12,8 @@ from typing import Protocol
 
 from coe.errors import Command, InvalidInput, Problem, command_application
 from coe.project.cache import ProjectCache
-from coe.project.layout import STATE
 from coe.project.services import Service, read_index
+from coe.project.store_entries import STATE
 from coe.serving.cluster import local_cluster
 from coe.serving.cluster.reachability import is_reachable
 

@@ -14,8 +14,8 @@ from pathlib import Path
 from coe.io.storage.permissions import private_folder
 from coe.io.storage.versioned import read_fields, write_fields
 from coe.project.cache import Fingerprints, ProjectCache
-from coe.project.layout import DRAFT, ENTRIES, entry_of, is_per_service
 from coe.project.rounds import Rounds, merge_rounds
+from coe.project.store_entries import DRAFT, ENTRIES, entry_of, is_per_service
 from coe.types.pool import DRAFT_STUDENTS, GATES, STUDENTS
 
 _INTENT = f"{DRAFT}/draft.json"

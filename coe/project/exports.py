@@ -16,8 +16,8 @@ from coe.errors import CoeError
 from coe.io.storage.permissions import private_folder
 from coe.io.storage.versioned import read_fields, write_fields
 from coe.project.cache import ProjectCache
-from coe.project.layout import EXPORTS, HELD_OUT_FILE, SETTINGS_FILE, TRAINING_FILE
 from coe.project.rounds import read_rounds
+from coe.project.store_entries import EXPORTS, HELD_OUT_FILE, SETTINGS_FILE, TRAINING_FILE
 from coe.types import FloatArray
 
 _AGE_FILE = ".export.json"

@@ -22,7 +22,7 @@ from filelock import BaseFileLock, FileLock, Timeout
 
 from coe.errors import CoeError
 from coe.io.storage.versioned import read_fields, write_fields
-from coe.project.layout import LOCK, LOCK_HOLDER
+from coe.project.store_entries import LOCK, LOCK_HOLDER
 
 log = logging.getLogger("coe")
 

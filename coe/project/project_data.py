@@ -18,7 +18,7 @@ from coe.io.data.dataset import DataSet
 from coe.io.data.named_images import has_image_ending, named_images
 from coe.io.data.table_formats import FORMATS, ending_of
 from coe.project.cache import FOLDER
-from coe.project.layout import EXPORTS
+from coe.project.store_entries import EXPORTS
 from coe.serving.cluster.contents import DataRule, files_below
 from coe.serving.cluster.ignore_file import IGNORE, IgnoreFile
 

@@ -13,8 +13,8 @@ from coe.ledger.report.sums.audits import Audited, audited_by_hour
 from coe.ledger.report.sums.ledger_totals import gather
 from coe.project.file import ProjectFile
 from coe.project.folder import ProjectFolder
-from coe.project.layout import LEDGER
 from coe.project.plan_files import find_plan_file
+from coe.project.store_entries import LEDGER
 from coe.types import Certificate, Plan
 from coe.types.notes import Note
 

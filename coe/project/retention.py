@@ -21,7 +21,6 @@ from coe.io.storage.versioned import read_fields
 from coe.ledger.input_sample import delete_expired, sampled_times_s
 from coe.project.cache import ProjectCache
 from coe.project.exports import Export, delete_age, list_exports, query_times_s, read_age, unfinished_files
-from coe.project.layout import EMBEDDED_DATA, EMBEDDINGS, EXPORTS, HISTORY_FILE, HISTORY_FOLDER, LAST_EXPORT
 from coe.project.retention_policy import (
     RetentionPolicy,
     RowSettings,
@@ -30,6 +29,7 @@ from coe.project.retention_policy import (
     policy_of,
     policy_of_latest_round,
 )
+from coe.project.store_entries import EMBEDDED_DATA, EMBEDDINGS, EXPORTS, HISTORY_FILE, HISTORY_FOLDER, LAST_EXPORT
 from coe.types.billing import DAY_S
 
 log = logging.getLogger("coe")

@@ -11,7 +11,7 @@ from typing import Literal
 from coe.errors import InvalidInput, NewerVersion, Problem
 from coe.io.storage import files
 from coe.project.cache import ProjectCache
-from coe.project.layout import ROUNDS
+from coe.project.store_entries import ROUNDS
 from coe.types import Count, FrozenModel
 
 

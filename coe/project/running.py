@@ -13,7 +13,7 @@ from coe.io.storage import files
 from coe.io.storage.migrations.services import FORMER_APPLICATION_NAME
 from coe.project.file import FILE
 from coe.project.folder import ProjectFolder
-from coe.project.layout import STATE
+from coe.project.store_entries import STATE
 from coe.serving.cluster import local_cluster
 from coe.types import FrozenModel
 

@@ -23,7 +23,7 @@ from coe.io.storage.atomic import write_text
 from coe.io.storage.migrations import migrate
 from coe.io.storage.migrations.services import FORMER_APPLICATION_NAME
 from coe.io.storage.versioned import VERSION
-from coe.project.layout import SERVICE_INDEX, SERVICES
+from coe.project.store_entries import SERVICE_INDEX, SERVICES
 from coe.types import FrozenModel
 
 T = TypeVar("T")

@@ -17,9 +17,9 @@ from coe.project.cache import FOLDER, ProjectCache
 from coe.project.exports import Export, ExportAge, list_exports, query_times_s, read_age, write_age
 from coe.project.file import FILE
 from coe.project.git_versions import read_versions
-from coe.project.layout import DRAFT, EMBEDDINGS, EXPORTS, HISTORY_FILE, LAST_EXPORT, SERVICES, TRAINING_FILE
 from coe.project.lock import LockState, try_lock
 from coe.project.rounds import Rounds, merge_rounds
+from coe.project.store_entries import DRAFT, EMBEDDINGS, EXPORTS, HISTORY_FILE, LAST_EXPORT, SERVICES, TRAINING_FILE
 from coe.types.sums import HOUR_S
 
 log = logging.getLogger("coe")

@@ -79,7 +79,7 @@ class _Attempt:
     verdict: asyncio.Future[None] | None = None
     """Set only for a suspect that goes alone. It is done once the call has ended or is overdue."""
 
-    def end_trial(self) -> None:
+    def end_probe(self) -> None:
         """Let the next suspect go."""
         if self.verdict is not None and not self.verdict.done():
             self.verdict.set_result(None)
@@ -175,7 +175,7 @@ class TierCaller:
             picker.set_traffic(self._capacity.traffic(self._placements[member]))
 
     def retry_in_s(self) -> float | None:
-        """Return the time until the next trial call to a member, or None if a member is healthy."""
+        """Return the time until the next probe to a member, or None if a member is healthy."""
         now_s = self._context.clock()
         return earliest_retry_s([picker.retry_in_s(now_s) for picker in self._pickers.values()])
 
@@ -301,7 +301,7 @@ class TierCaller:
         batch = attempt.batch
         placement = self._placements[attempt.member][index]
 
-        # A trial of a placement that is down must not hold a slot for long, and no client waits for an audit.
+        # A probe of a placement that is down must not hold a slot for long, and no client waits for an audit.
         is_down = self._pickers[attempt.member].breakers[index].is_unresponsive
         call = _Call(
             attempt, index, placement, start_s, release_hedge_slot, self._is_patient and not (is_down or batch.is_audit)
@@ -350,14 +350,14 @@ class TierCaller:
         """Have the suspects among some rows sent alone, and return the other rows."""
         is_suspect = np.array([batch.queries[row].item in self._suspects[member] for row in rows], dtype=np.bool_)
         if is_suspect.any():
-            self._start_trials(member, batch, rows[is_suspect])
+            self._start_alone(member, batch, rows[is_suspect])
         return rows.compress(~is_suspect)
 
-    def _start_trials(self, member: str, batch: PendingBatch, rows: IntArray) -> None:
+    def _start_alone(self, member: str, batch: PendingBatch, rows: IntArray) -> None:
         batch.expect_another_call(self._columns[member])
-        self._context.tasks.start(batch.await_guarded(self._run_trials(member, batch, rows)))
+        self._context.tasks.start(batch.await_guarded(self._run_alone(member, batch, rows)))
 
-    async def _run_trials(self, member: str, batch: PendingBatch, rows: IntArray) -> None:
+    async def _run_alone(self, member: str, batch: PendingBatch, rows: IntArray) -> None:
         """Send each row alone, in turn with the suspects of other batches. Those that may not go get no vote."""
         unsent = []
         for row in rows.tolist():
@@ -465,14 +465,14 @@ class TierCaller:
         attempt = call.attempt
         if self._blames_items(call):
             self._suspect_items(call)
-        attempt.end_trial()
+        attempt.end_probe()
 
         is_only_call = attempt.may_retry and attempt.calls_pending == 1
         if not len(rows) or not is_only_call or self._diagnosis.models[attempt.member].is_slow:
             return
 
         if call.is_suspect:
-            self._start_trials(attempt.member, attempt.batch, rows)
+            self._start_alone(attempt.member, attempt.batch, rows)
         else:
             self._resend(call)
 
@@ -498,7 +498,7 @@ class TierCaller:
         batch = call.attempt.batch
         call.has_timed_out = True
         batch.has_timed_out = True
-        call.attempt.end_trial()
+        call.attempt.end_probe()
         if call.task is not None:
             self._context.withdraw(call.task)
 
@@ -524,7 +524,7 @@ class TierCaller:
         self._large_calls.discard(call)
         if call.is_suspect or self._suspects[attempt.member]:
             self._clear_items(call, task)
-        attempt.end_trial()
+        attempt.end_probe()
 
         if call.timeout_timer is not None:
             call.timeout_timer.cancel()

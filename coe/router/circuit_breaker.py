@@ -14,7 +14,7 @@ from coe.utils.backoff import Backoff
 class CircuitBreaker:
     """Tracks the health of one placement.
 
-    A failed call makes the placement unhealthy and starts a backoff. After the backoff, one trial call is let through.
+    A failed call makes the placement unhealthy and starts a backoff. After the backoff, one probe is let through.
     If it succeeds, the placement is healthy again. If it fails, the backoff doubles.
 
     Timeouts are treated more strictly than errors. A call to a placement that returns errors costs no time, so it is
@@ -25,8 +25,8 @@ class CircuitBreaker:
         self.is_unresponsive = False
         """Whether a call has timed out without any reply from the placement since it was sent."""
         self._backoff = Backoff()
-        self._next_trial_s = -math.inf
-        self._is_trial_pending = False
+        self._next_probe_s = -math.inf
+        self._is_probe_pending = False
         self._last_reply_s = -math.inf
 
     @property
@@ -36,23 +36,23 @@ class CircuitBreaker:
 
     @property
     def is_open(self) -> bool:
-        """Whether the placement is unresponsive and not on trial, so that no call should be sent to it."""
-        return self.is_unresponsive and not self.is_healthy and not self._is_trial_pending
+        """Whether the placement is unresponsive and not being probed, so that no call should be sent to it."""
+        return self.is_unresponsive and not self.is_healthy and not self._is_probe_pending
 
-    def try_start_trial(self, now_s: float) -> bool:
-        """Start a trial if the backoff is over, and return whether the caller should make the trial call."""
-        if self.is_healthy or self._next_trial_s > now_s:
+    def try_start_probe(self, now_s: float) -> bool:
+        """Start a probe if the backoff is over, and return whether the caller should make the probe."""
+        if self.is_healthy or self._next_probe_s > now_s:
             return False
 
-        self._next_trial_s = now_s + self._backoff.wait_s
-        self._is_trial_pending = True
+        self._next_probe_s = now_s + self._backoff.wait_s
+        self._is_probe_pending = True
         return True
 
     def retry_in_s(self, now_s: float) -> float:
-        """Return the time until the next trial, or 0 if the placement is healthy."""
+        """Return the time until the next probe, or 0 if the placement is healthy."""
         if self.is_healthy:
             return 0.0
-        return max(0.0, self._next_trial_s - now_s)
+        return max(0.0, self._next_probe_s - now_s)
 
     def on_failure(self, now_s: float, *, is_late: bool = False) -> None:
         """Record a failed call, and start or extend the backoff.
@@ -65,9 +65,9 @@ class CircuitBreaker:
             self.is_unresponsive = False
 
         # Other calls that fail during the backoff were sent before it began, so they do not extend it.
-        if self.is_healthy or self._is_trial_pending:
-            self._next_trial_s = now_s + self._backoff.failed()
-            self._is_trial_pending = False
+        if self.is_healthy or self._is_probe_pending:
+            self._next_probe_s = now_s + self._backoff.failed()
+            self._is_probe_pending = False
 
     def on_timeout(self, now_s: float, sent_s: float) -> None:
         """Record the timeout of a call that was sent at `sent_s`."""
@@ -82,7 +82,7 @@ class CircuitBreaker:
 
         if not is_late:
             self._backoff.succeeded()
-            self._is_trial_pending = False
+            self._is_probe_pending = False
 
 
 class PlacementPicker:
@@ -127,7 +127,7 @@ class PlacementPicker:
                 return index
 
         for index in self._traffic:
-            if self.breakers[index].try_start_trial(now_s):
+            if self.breakers[index].try_start_probe(now_s):
                 return index
 
         candidates = self.healthy
@@ -148,7 +148,7 @@ class PlacementPicker:
         return picked
 
     def retry_in_s(self, now_s: float) -> float | None:
-        """Return the time until the next trial call, or None if a placement is healthy."""
+        """Return the time until the next probe, or None if a placement is healthy."""
         if self.healthy:
             return None
         return min(self.breakers[index].retry_in_s(now_s) for index in self._traffic)

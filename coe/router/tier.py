@@ -197,7 +197,7 @@ class TierQueue:
         return not self.intake.deferred and 2 * self.intake.held <= admission.limit(self.admission)
 
     def retry_in_s(self) -> float | None:
-        """Return the time until the next trial call to a member, or None if a member is healthy."""
+        """Return the time until the next probe to a member, or None if a member is healthy."""
         return self._caller.retry_in_s()
 
     def resize(self, deployment: str, replicas: int) -> None:

@@ -112,9 +112,9 @@ class Inventory:
 
 def _chunks(runner: PassRunner) -> Iterator[Items]:
     """Yield all rows that can be converted. Chunks are small, since an array of texts is as wide as the longest."""
-    for block, _ in runner.blocks(runner.layout.features):
+    for block, _ in runner.blocks(runner.schema.features):
         for start in range(0, len(block.rows), CHUNK_ROWS):
             indices = np.arange(start, min(len(block.rows), start + CHUNK_ROWS))
-            items = runner.layout.to_items(block.rows[indices], block.take(indices))
+            items = runner.schema.to_items(block.rows[indices], block.take(indices))
             if len(items.rows):
                 yield items

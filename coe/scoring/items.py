@@ -57,7 +57,7 @@ class Items:
 
 
 @dataclass(frozen=True)
-class Layout:
+class ItemSchema:
     """The columns that make up an item, and its type."""
 
     pool: Pool

@@ -15,7 +15,7 @@ from coe.errors import InvalidInput, Problem
 from coe.io.data.table_reader import BLOCK_ROWS
 from coe.ledger import Ledger
 from coe.scoring.budget import Budget
-from coe.scoring.items import Items, Layout
+from coe.scoring.items import Items, ItemSchema
 from coe.scoring.source import Block, TableSource
 from coe.scoring.store import OutputStore, OutputView, Scores
 from coe.scoring.workers import WorkerPool
@@ -93,7 +93,7 @@ class PassRunner:
     """Runs models over a table, stores their outputs and meters their cost."""
 
     source: TableSource
-    layout: Layout
+    schema: ItemSchema
     stores: Mapping[str, OutputStore]
     meter: CostMeter
     progress: Callable[[str, int, int], None]
@@ -101,13 +101,13 @@ class PassRunner:
     def blocks(self, columns: tuple[str, ...]) -> Iterator[tuple[Block, OutputView]]:
         """Yield each block of the table with at least these columns, and the stored outputs for its rows."""
         for block in self.source.blocks(columns, self._block_rows):
-            yield block, OutputView(self.stores, block.rows, self.layout.pool.classes)
+            yield block, OutputView(self.stores, block.rows, self.schema.pool.classes)
 
     def stored_outputs(self) -> Iterator[OutputView]:
         """Yield the stored outputs for all rows, without reading the table."""
         for start in range(0, self.source.rows, self._block_rows):
             rows = np.arange(start, min(self.source.rows, start + self._block_rows))
-            yield OutputView(self.stores, rows, self.layout.pool.classes)
+            yield OutputView(self.stores, rows, self.schema.pool.classes)
 
     def select(self, row_filter: RowFilter) -> BoolArray:
         """Return for each row of the table whether a filter selects it."""
@@ -120,7 +120,7 @@ class PassRunner:
         """
         pieces: list[Items] = []
         n_buffered = 0
-        for block, outputs in self.blocks(self.layout.features):
+        for block, outputs in self.blocks(self.schema.features):
             is_pending = ~outputs[model].is_stored
             if not is_pending.any():
                 continue
@@ -128,7 +128,7 @@ class PassRunner:
             remaining = np.flatnonzero(is_pending & row_filter(outputs))
             while len(remaining):
                 indices, remaining = np.split(remaining, [task_rows - n_buffered])
-                piece = self.layout.to_items(block.rows[indices], block.take(indices))
+                piece = self.schema.to_items(block.rows[indices], block.take(indices))
                 if piece.errors:
                     self.stores[model].add(Scores.from_errors(piece.errors))
 
@@ -201,7 +201,7 @@ class PassRunner:
 
     @property
     def _block_rows(self) -> int:
-        return max(1, min(BLOCK_ROWS, MAX_PROBABILITIES // len(self.layout.pool.classes)))
+        return max(1, min(BLOCK_ROWS, MAX_PROBABILITIES // len(self.schema.pool.classes)))
 
 
 def in_sample(rows: IntArray, sample: IntArray) -> BoolArray:

@@ -22,7 +22,7 @@ from coe.router.preemption import Gpu, Move, competing_gaps, misleading_gaps, mo
 from coe.serving.cluster.nodes import Node, is_selected
 from coe.serving.cluster.pending import deployment_states
 from coe.serving.cluster.private_controller import LeavingNodes
-from coe.serving.gpu_layout import Reservations, foreign_gpus, gpus_of, read_reservations
+from coe.serving.gpu_shares import Reservations, foreign_gpus, gpus_of, read_reservations
 
 log = logging.getLogger("coe.router")
 

@@ -27,7 +27,7 @@ from coe.router.queries import MemberReply
 from coe.serving.batch_executor import BatchExecutor
 from coe.serving.cluster.labels import is_encrypted, simulated_device
 from coe.serving.full_batch import calibrate
-from coe.serving.gpu_layout import GpuReservation
+from coe.serving.gpu_shares import GpuReservation
 from coe.serving.inventory import own_gpu_model
 from coe.serving.logs import write_to_serves_log
 from coe.serving.model_loading import check_outputs, loaded, replica_device

@@ -108,8 +108,8 @@ class Front(ExtendedModel):
         singles: Every single model, cheapest first.
         candidates: The cascades that `certify` tests. They are ordered from safest to cheapest, and cost less than
             the reference unless the search pays for accuracy.
-        path: Cascades from strict to loose, which `certify` also tests: the thresholds of one layout
-            (`coe.cascade.layouts`), or cascades with pooled votes (`coe.cascade.path`).
+        path: Cascades from strict to loose, which `certify` also tests: the thresholds of one lineup
+            (`coe.cascade.lineups`), or cascades with pooled votes (`coe.cascade.path`).
         path_share: The path's share of the significance level, if there are candidates too. None is three quarters.
         chosen: The cheapest point that meets the accuracy target on the searched items, or the reference if none does.
         verdict: A summary of the result.

@@ -92,6 +92,7 @@ class Plan(PlanFields):
         Returns:
             The text, with the costs of an hour at the peak.
         """
+        reasons = [*reason_lines(self, lambda usd: f"${usd:.3f} per hour"), *self.rejected]
         sections = [
             _headline(self),
             "Tiers\n" + "\n".join(_tier_lines(self)),
@@ -102,8 +103,7 @@ class Plan(PlanFields):
             *_mistakes(self),
             "Guarantees and SLOs\n" + "\n".join([*requirement_lines(self), *certificate_lines(self)]),
             "Scaling limits (computed)\n" + "\n".join(f"  {limit}" for limit in load_limits(self)[:3]),
-            "Why this plan\n"
-            + "\n".join(f"  {line}" for line in reason_lines(self, lambda usd: f"${usd:.3f} per hour")),
+            "Why this plan\n" + "\n".join(f"  {line}" for line in reasons),
             *_what_would_change_it(self),
             f"Prices: {provenance(self.offers, today)}",
         ]
@@ -436,10 +436,10 @@ def reason_lines(plan: Plan, price: Callable[[float], str]) -> list[str]:
     if plan.cascade.compared is not None and plan.cascade.compared.passed_over is not None:
         lines.append(str(plan.cascade.compared.passed_over))
     if is_for_month:
-        return [*lines, *plan.rejected]
+        return lines
 
     singles = filter(None, [plan.baseline, plan.cheapest_single])
     notes = [f"{single.in_words} costs {price(single.cost.usd_per_hour_allocation)}." for single in singles]
     if plan.month is not None:
         notes = [f"On a fixed fleet at the peak, {note}" for note in notes]
-    return [*lines, *(notes or ["No single model meets the requirements on this hardware."]), *plan.rejected]
+    return [*lines, *(notes or ["No single model meets the requirements on this hardware."])]

@@ -46,6 +46,7 @@ MODULES = {
     "coe.project.classifiers.simpler_option": f"{_CHECK}.simpler_option",
     "coe.scheduler": "coe.placement",
     "coe.simulator": "coe.placement.simulator",
+    "coe.simulator.trial": "coe.placement.simulator.simulation",
     # Reports.
     "coe.report": "coe.ledger.report",
     "coe.report.audits": "coe.ledger.report.sums.audits",
@@ -67,6 +68,7 @@ RENAMED = {
     f"{_CHECK}.Check": f"{_CHECK}.result:Check",
     f"{_CHECK}.LabeledAccuracy": f"{_CHECK}.findings:LabeledAccuracy",
     f"{_CHECK}.OnLabels": f"{_CHECK}.findings:LabeledAccuracy",
+    "coe.placement.simulator.simulation.TrialRun": "coe.placement.simulator.simulation:SimulatedRun",
     "coe.serving.scaling_policy.reach": "coe.io.storage.migrations.serve_config:application_policy",
 }
 """The current module and name of each class or function that has left a module that still exists."""

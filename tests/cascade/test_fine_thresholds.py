@@ -63,7 +63,7 @@ def test_fine_thresholds_leave_at_most_a_few_allowed_losses_unused(front_of):
     assert np.mean(fine) < min(2, np.mean(coarse))
 
 
-def test_the_path_keeps_its_layout_and_has_about_three_times_the_steps():
+def test_the_path_keeps_its_lineup_and_has_about_three_times_the_steps():
     coarse, fine = (searched(predictions(0), is_fine).path for is_fine in (False, True))
 
     assert {point.cascade.members for point in fine} == {point.cascade.members for point in coarse}

@@ -89,15 +89,15 @@ def test_each_voter_gets_a_certificate_for_the_same_guarantee(front, ensemble):
         assert escalated(reduced) < 0.6
 
 
-def test_the_level_is_divided_among_the_layouts_with_the_voter(front, ensemble):
+def test_the_level_is_divided_among_the_lineups_with_the_voter(front, ensemble):
     voter = ensemble.tiers[0].members[0]
     points = [point.cascade for point in (*front.candidates, *front.path) if voter in point.cascade.members]
-    layouts = {tuple((tier.members, tier.carry) for tier in cascade.tiers) for cascade in points}
+    lineups = {tuple((tier.members, tier.carry) for tier in cascade.tiers) for cascade in points}
 
     reduced = ReducedCascades(front, TABLE).certify(ensemble, [voter])
 
-    assert len(layouts) > 1
-    assert reduced.certificate.level == pytest.approx(0.05 * 0.7 / len(layouts))
+    assert len(lineups) > 1
+    assert reduced.certificate.level == pytest.approx(0.05 * 0.7 / len(lineups))
 
 
 def test_a_second_attempt_on_the_same_rows_gets_a_lower_level(front, ensemble):

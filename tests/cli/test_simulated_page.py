@@ -13,7 +13,7 @@ import uvicorn
 from coe.cli.main import run
 from coe.deploy.up import simulated_page
 from coe.deploy.up.simulated_page import CHUNK_S, SimulatedTraffic
-from coe.placement.simulator.trial import Trial
+from coe.placement.simulator.simulation import Simulator
 from tests.support import factories
 from tests.support.plan_case import planned
 
@@ -29,7 +29,7 @@ def stop_clock(monkeypatch):
 @pytest.mark.slow
 def test_simulated_traffic_has_history_and_continues_in_real_time(monkeypatch: pytest.MonkeyPatch) -> None:
     monkeypatch.setattr(simulated_page, "MAX_HISTORY_CHUNKS", CHUNKS)
-    trial = Trial(planned(rate_per_s=RATE_PER_S), factories.profiles(), factories.table(n=400))
+    trial = Simulator(planned(rate_per_s=RATE_PER_S), factories.profiles(), factories.table(n=400))
     with monkeypatch.context() as patch:
         stop_clock(patch)
         simulated = SimulatedTraffic(trial, RATE_PER_S)

@@ -20,8 +20,8 @@ from coe.errors import CannotCertify, InvalidInput, Stale
 from coe.members.code import check_unchanged
 from coe.project.draft import DraftCache
 from coe.project.history import read_history
-from coe.project.layout import ENTRIES, entry_of
 from coe.project.stages import cascades
+from coe.project.store_entries import ENTRIES, entry_of
 from coe.types.billing import DAY_S
 from tests.journeys.commands import Result, run
 from tests.journeys.commands import attempt as try_command

@@ -11,7 +11,7 @@ import pytest
 
 import coe
 from coe.project import lock
-from coe.project.layout import ENTRIES
+from coe.project.store_entries import ENTRIES
 from tests.journeys.commands import run
 from tests.life.world import edit_settings, texts
 from tests.project.test_stores import HOLDER

@@ -22,8 +22,8 @@ from coe.gateway.project import deployment as routes_deployment
 from coe.io.storage import files
 from coe.io.storage.files import to_yaml, write_text
 from coe.opening import kind_of
-from coe.project.layout import STATE
 from coe.project.running import RunningService
+from coe.project.store_entries import STATE
 from coe.serving.cluster import applications, local_cluster, service
 from coe.serving.cluster.labels import NODE_TYPE_LABEL
 from coe.serving.cluster.local_cluster import ClusterState, NodeProcess

@@ -9,9 +9,9 @@ from coe.errors import InvalidInput
 from coe.io.storage import files
 from coe.project.cluster_choice import check_cluster_choice, recall_service
 from coe.project.folder import ProjectFolder
-from coe.project.layout import STATE
 from coe.project.running import RunningService
 from coe.project.services import Service, add_to_index, naming_application
+from coe.project.store_entries import STATE
 from coe.serving.cluster import local_cluster, reachability
 
 EAST, WEST = "east:6379", "west:6379"

@@ -18,7 +18,7 @@ from coe.ledger.report.views.html import render_html
 from coe.ledger.report.views.text import render_text
 from coe.opening import kind_of
 from coe.placement.simulator.arrivals import stream
-from coe.placement.simulator.trial import Trial
+from coe.placement.simulator.simulation import Simulator
 from coe.project.file import Promise
 from coe.project.kind import PlanOptions
 from coe.types.records import Answer, Bench, BenchAnswer
@@ -69,7 +69,7 @@ def simulate(opened, audits=None):
     """Serve each test row once in the simulator."""
     rows = opened.predictions().split("test")
     arrival_s = stream(0, "arrivals").exponential(1 / 60, len(rows)).cumsum()
-    return Trial(opened.plan(), opened.profiles(), rows, audits=audits).run(
+    return Simulator(opened.plan(), opened.profiles(), rows, audits=audits).run(
         arrival_s, np.arange(len(rows)), with_records=True
     )
 

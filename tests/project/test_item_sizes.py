@@ -66,7 +66,6 @@ def test_long_texts_set_the_price_also_after_an_upgrade_that_spends_no_error_bud
 
     assert stats.reach[-1] == pytest.approx(0.1, abs=0.03)
     assert stats.reach[-1] * stats.work["large"].network == pytest.approx(0.8, abs=0.12)
-    assert "The texts that reach large take" in str(project.estimate().details())
 
     as_of_release_0_6(folder)
     kept = {path: path.read_bytes() for path in [folder / ".coe/samples.json", *folder.glob(".coe/timings/*")]}

@@ -11,7 +11,7 @@ from coe.deploy.services.bills import ESTIMATED, ESTIMATED_PRICE, past_bills
 from coe.deploy.services.on_cluster import remember
 from coe.ledger import write_ledger
 from coe.ledger.report.views.text import render_text
-from coe.project.layout import LEDGER
+from coe.project.store_entries import LEDGER
 from tests.ledger.report.records_case import record_hour, shared_plan
 from tests.support import factories
 from tests.support import report_case as case

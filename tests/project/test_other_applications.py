@@ -24,9 +24,9 @@ from coe.io.storage import files
 from coe.members.code import fingerprint
 from coe.members.shorthand import member_from
 from coe.opening import kind_of
-from coe.project.layout import STATE
 from coe.project.running import RunningService
 from coe.project.served_plan import SERVED
+from coe.project.store_entries import STATE
 from coe.serving.cluster import applications, served_plans, service
 from coe.serving.cluster.applications import FOLDER_ENV, RELEASE_ENV
 from coe.types import Member, Plan

@@ -22,8 +22,8 @@ from coe.ledger.report.types import Report
 from coe.ledger.report.views.text import render_history
 from coe.project.cache import ProjectCache
 from coe.project.file import ServiceSettings
-from coe.project.layout import LEDGER
 from coe.project.served_plan import SERVED
+from coe.project.store_entries import LEDGER
 from coe.types import Plan
 from coe.types.records import Answer, NodeSpan
 from tests.support import report_case as case

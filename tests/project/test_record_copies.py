@@ -17,11 +17,11 @@ from coe.deploy.services.service_record import is_record_open, locked_record, sh
 from coe.io.storage import files
 from coe.project.folder import ProjectFolder
 from coe.project.history import SAMPLES, History, Release, pin_notice, read_history, write_history
-from coe.project.layout import STATE
 from coe.project.release_files import store_text, stored_path
 from coe.project.running import RunningService
 from coe.project.served_plan import SERVED
 from coe.project.services import Service, add_to_index, naming_application, read_index
+from coe.project.store_entries import STATE
 from coe.serving.cluster import connection, served_plans
 from tests.project.stand_in_cluster import use_head_folder
 

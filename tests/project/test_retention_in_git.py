@@ -10,8 +10,8 @@ from coe.cascade.rounds import AnsweredRows
 from coe.deploy.retraining.sample_table import private_rows
 from coe.project.answered_rows import write_answered_rows
 from coe.project.exports import create_export, query_times_s
-from coe.project.layout import HELD_OUT_FILE, HISTORY_FILE, SETTINGS_FILE
 from coe.project.rounds import Rounds, merge_rounds
+from coe.project.store_entries import HELD_OUT_FILE, HISTORY_FILE, SETTINGS_FILE
 from tests.project.test_stores import KEEPING, days_ago, write_file, write_settings
 from tests.support.git import commit, create_repository, git
 

@@ -11,8 +11,8 @@ import yaml
 import coe
 from benchmarks.classifiers.virtual_service import VirtualService, write_project
 from coe.project import code_packages, history, release_files
-from coe.project.layout import STATE
 from coe.project.stages.pipeline import Stages
+from coe.project.store_entries import STATE
 from tests.journeys.commands import attempt, run
 from tests.journeys.measurements import fixed_measurements
 from tests.project import test_data_stays_home as private

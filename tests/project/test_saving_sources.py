@@ -14,7 +14,7 @@ from coe.ledger.report.summarise import summarise
 from coe.ledger.report.views.html import render_html
 from coe.ledger.report.views.text import render_text
 from coe.placement.simulator.arrivals import poisson, stream
-from coe.placement.simulator.trial import Trial
+from coe.placement.simulator.simulation import Simulator
 from coe.project.check.cheaper_model import serve_anyway_advice
 from coe.project.stages.baseline_engine import is_accelerated
 from docs.recordings import copy_recording
@@ -144,7 +144,7 @@ def test_the_report_shows_one_baseline_and_the_sources_that_matter(points, load_
     project = coe.open(points)
     plan = project.plan()
     table = project.predictions()
-    trial = Trial(plan, project.profiles(), table.split("certification"))
+    trial = Simulator(plan, project.profiles(), table.split("certification"))
     arrivals_s = poisson(stream(0, "a"), load_factor * plan.workload.rate_per_s, 2)
     records = trial.run(arrivals_s, with_records=True).records
 

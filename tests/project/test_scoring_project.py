@@ -16,7 +16,7 @@ def test_job_on_a_cluster_profiles_a_student_that_the_project_does_not_have(star
     assert project.on_cluster
 
     rows = PilotRows.read(project, 0)
-    student = rows.layout.pool.member("first").model_copy(update={"name": "student-of-the-job"})
+    student = rows.schema.pool.member("first").model_copy(update={"name": "student-of-the-job"})
     profiles = project.profile_models([student], rows.shared.x[:64])
 
     assert {profile.member for profile in profiles.profiles} == {"student-of-the-job"}

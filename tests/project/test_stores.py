@@ -20,10 +20,10 @@ from coe.project import answered_rows
 from coe.project.draft import DraftCache, settle_draft
 from coe.project.exports import create_export, query_times_s
 from coe.project.folder import locked
-from coe.project.layout import HISTORY_FILE, LAST_EXPORT
 from coe.project.lock import LockState, try_lock
 from coe.project.rounds import Rounds, SampleTest, read_rounds
 from coe.project.stages.embeddings import delete_other_embeddings
+from coe.project.store_entries import HISTORY_FILE, LAST_EXPORT
 from coe.types.billing import DAY_S
 from docs import store_table
 from tests.journeys.commands import attempt

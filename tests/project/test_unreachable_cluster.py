@@ -14,8 +14,8 @@ from coe.deploy.retraining import observing
 from coe.deploy.services import on_cluster
 from coe.errors import Unavailable
 from coe.io.storage import files
-from coe.project.layout import STATE
 from coe.project.running import RunningService
+from coe.project.store_entries import STATE
 from coe.serving.cluster import reachability
 
 pytestmark = pytest.mark.slow

@@ -4,7 +4,7 @@ from filelock import FileLock
 
 from coe.project.draft import DraftCache
 from coe.project.folder import ProjectFolder
-from coe.project.layout import LOCK
+from coe.project.store_entries import LOCK
 
 SETTINGS = """
 models: {large: "models:large"}

@@ -16,8 +16,8 @@ from coe.router.balancing import ROUTER
 from coe.router.preemption import Resident
 from coe.serving.cluster.nodes import Node
 from coe.serving.cluster.private_controller import LeavingNodes
-from coe.serving.gpu_layout import GpuReservation, gpus_of
 from coe.serving.gpu_packing import START_S, GpuPacking, GpuUsage
+from coe.serving.gpu_shares import GpuReservation, gpus_of
 from tests.support import report_case
 
 LOAD_S = 12

@@ -24,10 +24,10 @@ from coe.members.code import fingerprint
 from coe.project.answered_rows import as_cells, read_answered_rows, write_answered_rows
 from coe.project.cache import digest
 from coe.project.exports import Export, query_times_s
-from coe.project.layout import EXPORTS, HISTORY_FILE
 from coe.project.retention import announce_deletion
 from coe.project.rounds import Rounds, merge_rounds, read_rounds
 from coe.project.stages.round_files import row_keys, source_of
+from coe.project.store_entries import EXPORTS, HISTORY_FILE
 from coe.types import MISSING_VOTE, Pool
 
 

@@ -18,8 +18,8 @@ from coe.ledger.report.findings.late_labels import live_accuracy, with_live_accu
 from coe.ledger.report.findings.late_recall import LiveClassCounts, class_indices
 from coe.ledger.report.types import Report
 from coe.project.kind import Output
-from coe.project.layout import LEDGER
 from coe.project.plan_files import find_plan_file
+from coe.project.store_entries import LEDGER
 from coe.types import Plan
 from coe.types.records import Audit
 

@@ -31,7 +31,6 @@ from coe.placement.reach_evidence import (
 from coe.placement.stored_timings import current_timings
 from coe.placement.timing_evidence import updated_timings
 from coe.project.folder import ProjectFolder
-from coe.project.layout import LEDGER
 from coe.project.load.ledger import planned_series
 from coe.project.load.settings import LEDGER as LEDGER_LOAD
 from coe.project.plan_files import find_plan_file
@@ -39,6 +38,7 @@ from coe.project.refutation import live_evidence
 from coe.project.served_plan import SERVED, last_served
 from coe.project.stages.observations import store_observations, stored_observations
 from coe.project.stages.pipeline import Stages
+from coe.project.store_entries import LEDGER
 from coe.types import Plan
 from coe.types.base import significant
 from coe.types.billing import DAY_S

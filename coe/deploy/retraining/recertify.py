@@ -31,13 +31,13 @@ from coe.project.exports import create_export
 from coe.project.file import FILE
 from coe.project.folder import ProjectFolder
 from coe.project.kind import Output
-from coe.project.layout import LEDGER
 from coe.project.refutation import serves_cascade_without_alert
 from coe.project.rounds import merge_rounds, read_rounds
 from coe.project.running import running
 from coe.project.stages.error_budget import LOOKS_FILE, SAMPLES_FILE, recorded_attempts
 from coe.project.stages.inputs import data_settings
 from coe.project.stages.reference_answers import REFERENCE_FILE
+from coe.project.store_entries import LEDGER
 from coe.serving.cluster.local_cluster import default_address
 from coe.types import Looks
 from coe.types.sums import HOUR_S

@@ -34,11 +34,11 @@ from coe.project.file import FILE
 from coe.project.folder import ProjectFolder, location
 from coe.project.history import pin_notice
 from coe.project.kind import Output
-from coe.project.layout import HELD_OUT_FILE, SETTINGS_FILE, TRAINING_FILE
 from coe.project.stages.error_budget import recorded_attempts
 from coe.project.stages.input_dtype import with_input_dtype
 from coe.project.stages.inputs import data_settings, read_rows
 from coe.project.stages.round_files import RoundSettings, row_keys
+from coe.project.store_entries import HELD_OUT_FILE, SETTINGS_FILE, TRAINING_FILE
 from coe.types import Plan, Tokens
 from coe.types.tables import PredictionTable
 
@@ -89,7 +89,7 @@ def _run_round(incumbent: Incumbent, record: SharedRecord, reservoirs: Sequence[
         rows = store.history.next_round(answered, is_after_drift=True)  # a new clone has no history either
 
     rows = rows._replace(training=store.latest(rows.training))
-    return _Trial(store, record, sample.queries, rows, tokens, running).run()
+    return _Challenge(store, record, sample.queries, rows, tokens, running).run()
 
 
 def _require_known_reference(incumbent: Incumbent) -> None:
@@ -135,7 +135,7 @@ def _kept(reason: str, step: str) -> Output:
 
 
 @dataclass(frozen=True)
-class _Trial:
+class _Challenge:
     """Trains and tests a new cascade, and adopts or discards it.
 
     Attributes:

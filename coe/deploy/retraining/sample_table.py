@@ -18,9 +18,9 @@ from coe.ledger.input_sample import InputFormat, Reservoir, SampledInput, as_arr
 from coe.ledger.sums_file import replace_file
 from coe.project.exports import ExportAge, create_export, write_age
 from coe.project.folder import ProjectFolder
-from coe.project.layout import LAST_EXPORT
 from coe.project.retention import PrivateRows
 from coe.project.retention_policy import RowSettings
+from coe.project.store_entries import LAST_EXPORT
 
 
 def last_export(project: ProjectFolder) -> Reservoir | None:

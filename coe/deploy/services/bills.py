@@ -25,11 +25,11 @@ from coe.ledger.report.summarise import gather, summarised
 from coe.ledger.report.sums.ledger_totals import LedgerTotals
 from coe.ledger.report.types import CloudLine, Report
 from coe.project.history import pin_notice
-from coe.project.layout import LEDGER
 from coe.project.local_plan import is_local
 from coe.project.plan_files import find_plan_file
 from coe.project.served_plan import SERVED
 from coe.project.stages.stored_baseline import baseline_solver
+from coe.project.store_entries import LEDGER
 from coe.types import Plan
 from coe.types.records import Bench
 from coe.types.sums import HOUR_S, Period

@@ -16,8 +16,8 @@ from coe.ledger.report.findings.precision import sampling_notes
 from coe.ledger.stored import FROM_STORE
 from coe.project.file import ProjectFile
 from coe.project.folder import ProjectFolder
-from coe.project.layout import SERVICE_INDEX
 from coe.project.services import ServiceIndex, parse_index
+from coe.project.store_entries import SERVICE_INDEX
 from coe.types.records import NodeSpan
 from coe.types.sums import ALL_TIME, CallSums, Period
 

@@ -23,11 +23,11 @@ from coe.ledger import LedgerReader, plans_in
 from coe.ledger.part import PLAN
 from coe.ledger.unwritten import UNWRITTEN
 from coe.project.folder import service_name
-from coe.project.layout import LEDGER, SERVICES
 from coe.project.retention import expire_samples
 from coe.project.running import running
 from coe.project.served_plan import PAST, SERVED, last_served
 from coe.project.services import add_to_index, on_nodes, read_index
+from coe.project.store_entries import LEDGER, SERVICES
 from coe.serving.cluster.local_cluster import default_address
 from coe.serving.cluster.reachability import is_reachable, require_answer
 from coe.types import Plan

@@ -14,7 +14,6 @@ from coe.deploy.services.identity import Identity, Intent
 from coe.deploy.services.ledgers import read_store_index
 from coe.errors import CoeError, Command, InvalidInput, Problem, command_application
 from coe.project.folder import ProjectFolder
-from coe.project.layout import SERVICE_INDEX, STATE
 from coe.project.running import running
 from coe.project.served_plan import last_served
 from coe.project.services import (
@@ -28,6 +27,7 @@ from coe.project.services import (
     parse_index,
     read_index,
 )
+from coe.project.store_entries import SERVICE_INDEX, STATE
 from coe.serving.cluster.reachability import is_reachable
 
 

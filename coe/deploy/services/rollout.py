@@ -17,8 +17,8 @@ from coe.errors import Command, InvalidInput, Problem
 from coe.io.storage import files
 from coe.project.file import FILE
 from coe.project.folder import Notify, ProjectFolder, log
-from coe.project.layout import STATE
 from coe.project.running import RunningService, Where, running
+from coe.project.store_entries import STATE
 from coe.serving.cluster import local_cluster, service
 from coe.serving.cluster.applications import RELEASE_ENV, start_serve
 from coe.types import Fleet

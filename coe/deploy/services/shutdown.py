@@ -13,8 +13,8 @@ from coe.deploy.services.stop_requests import describe_process, locked_ahead
 from coe.errors import Command, InvalidInput, Problem, Unavailable, command_application
 from coe.project.cluster_choice import check_cluster_choice, recall_service
 from coe.project.folder import Notify
-from coe.project.layout import STATE
 from coe.project.running import RunningService, running
+from coe.project.store_entries import STATE
 from coe.serving.cluster import local_cluster
 from coe.serving.cluster.reachability import is_reachable
 

@@ -14,8 +14,8 @@ from contextlib import contextmanager, suppress
 from coe.errors import CoeError, Command, command_application
 from coe.io.storage.versioned import read_fields, write_fields
 from coe.project.folder import ProjectFolder, locked
-from coe.project.layout import STOP_REQUEST
 from coe.project.lock import LockState, try_lock
+from coe.project.store_entries import STOP_REQUEST
 from coe.serving.cluster import local_cluster
 
 

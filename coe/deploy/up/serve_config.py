@@ -24,11 +24,11 @@ from coe.members.servers.command import Command
 from coe.project.check.scaling_notes import ceiling_notes, deployment_notes
 from coe.project.code_packages import not_served, travelling
 from coe.project.file import FILE
-from coe.project.layout import LEDGER
 from coe.project.offers import named_offers
 from coe.project.refutation import refuse_refuted
 from coe.project.running import Where
 from coe.project.services import Service, on_nodes
+from coe.project.store_entries import LEDGER
 from coe.router.scaling import node_bounds
 from coe.serving.cluster.contents import REQUIREMENTS
 from coe.serving.cluster.deployment_packages import file_references as file_references

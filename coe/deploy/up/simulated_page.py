@@ -18,7 +18,7 @@ import uvicorn
 from coe.io.web.clock import now_s
 from coe.ledger.report.live.view import SIMULATED_ROUTER
 from coe.placement.simulator.arrivals import poisson, stream
-from coe.placement.simulator.trial import Trial
+from coe.placement.simulator.simulation import Simulator
 from coe.router.queries import Unanswered
 from coe.serving.http.protocol import Service
 from coe.serving.http.web import application
@@ -43,15 +43,17 @@ TimedRecord = tuple[float, Record]
 class SimulatedTraffic:
     """Feeds simulated traffic into the dashboard's totals, starting with some history."""
 
-    def __init__(self, trial: Trial, rate_per_s: float, progress: Callable[[int, int], None] | None = None) -> None:
-        self._trial = trial
+    def __init__(
+        self, simulator: Simulator, rate_per_s: float, progress: Callable[[int, int], None] | None = None
+    ) -> None:
+        self._simulator = simulator
         self._rate_per_s = rate_per_s
         self._opened_s = now_s()
         chunks = max(1, min(MAX_HISTORY_CHUNKS, int(MAX_HISTORY_QUERIES / (rate_per_s * CHUNK_S))))
 
         # The totals follow this clock while the history is recorded, and the real clock once it is None.
         self._history_clock_s: float | None = self._opened_s - chunks * CHUNK_S
-        self.totals = LiveTotals(trial.plan, self._now_s, SIMULATED_ROUTER)
+        self.totals = LiveTotals(simulator.plan, self._now_s, SIMULATED_ROUTER)
 
         for index in range(chunks):
             start_s = self._opened_s - (chunks - index) * CHUNK_S
@@ -91,7 +93,7 @@ class SimulatedTraffic:
 
         # The simulation starts at time 0, so shift its records to `start_s`.
         timed: list[TimedRecord] = []
-        for record in self._trial.run(arrival_s, seed=seed, with_records=True).records:
+        for record in self._simulator.run(arrival_s, seed=seed, with_records=True).records:
             if isinstance(record, NodeSpan):
                 record = record._replace(start_s=start_s, end_s=start_s + CHUNK_S)
                 timed.append((start_s + CHUNK_S, record))

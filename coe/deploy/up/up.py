@@ -57,9 +57,9 @@ from coe.project.file import FILE, read_kept_settings
 from coe.project.folder import Notify, ProjectFolder, locked
 from coe.project.history import pin_notice, read_history
 from coe.project.kind import Switch
-from coe.project.layout import STATE
 from coe.project.release_files import stored_path
 from coe.project.running import RunningService, Where, running
+from coe.project.store_entries import STATE
 from coe.serving.cluster import node_notes, service
 from coe.serving.cluster.connection import connected
 from coe.types import Fleet, Plan

@@ -172,22 +172,22 @@ def size_bytes(network: Any) -> int:
     return sum(tensor.nbytes for tensor in (*network.parameters(), *network.buffers()))
 
 
-def chosen(network: Any, wanted: str, fingerprint: str, trials: Sequence[Inputs], member: str = "") -> Engine:
+def chosen(network: Any, wanted: str, fingerprint: str, probes: Sequence[Inputs], member: str = "") -> Engine:
     """The engine that is wanted, or a CPU's fastest in float32. Raises `ValueError` where one that is named cannot be used.
 
-    trials: inputs of several shapes, on which outputs must be equal. The first is traced, and all but the last are timed.
+    probes: inputs of several shapes, on which outputs must be equal. The first is traced, and all but the last are timed.
     """
     plain = in_torch(network, compiled=wanted == "compile")
     weight = next(network.parameters())
     if wanted in ("torch", "compile") or weight.device.type != "cpu":
         return plain
     if wanted != "fastest":
-        return _kept(network, [wanted], fingerprint, trials, member)
+        return _kept(network, [wanted], fingerprint, probes, member)
     others = [name for name in ("onnxruntime", "openvino") if find_spec(name) and find_spec("onnx")]
     if not others or weight.dtype != torch.float32 or size_bytes(network) not in EXPORTED_BYTES:
         return plain
     try:
-        return _kept(network, ["torch", *others], fingerprint, trials, member)
+        return _kept(network, ["torch", *others], fingerprint, probes, member)
     except (OSError, CoeError) as error:
         log.warning(
             "the model runs in torch, possibly slower than planned, because its exported graph cannot be saved: %s",
@@ -196,7 +196,7 @@ def chosen(network: Any, wanted: str, fingerprint: str, trials: Sequence[Inputs]
         return plain
 
 
-def _kept(network: Any, names: Sequence[str], fingerprint: str, trials: Sequence[Inputs], member: str) -> Engine:
+def _kept(network: Any, names: Sequence[str], fingerprint: str, probes: Sequence[Inputs], member: str) -> Engine:
     """The fastest of these engines, as it was measured on this machine before, or is now."""
     versions = [_version(name) for name in ("torch", "transformers", "timm", "peft", "onnx", *names)]
     key = json.dumps([fingerprint, release_id(), cpu_name(), names, versions])
@@ -212,7 +212,7 @@ def _kept(network: Any, names: Sequence[str], fingerprint: str, trials: Sequence
         with suppress(Exception):  # not measured yet, or damaged
             return as_noted()
         _remove_unused(folder)
-        seconds, failure = _race(network, graph, names, trials, member)
+        seconds, failure = _race(network, graph, names, probes, member)
         best = min((name for name in names if name in seconds), key=seconds.__getitem__, default=None)
         if best not in OF_GRAPHS:
             graph.unlink(missing_ok=True)
@@ -223,19 +223,19 @@ def _kept(network: Any, names: Sequence[str], fingerprint: str, trials: Sequence
 
 
 def _race(
-    network: Any, graph: Path, names: Sequence[str], trials: Sequence[Inputs], member: str
+    network: Any, graph: Path, names: Sequence[str], probes: Sequence[Inputs], member: str
 ) -> tuple[dict[str, float], str]:
     """Processor seconds of torch and of each engine with equal outputs, and the reason why the last other one failed."""
     runs, failure = {"torch": in_torch(network).run}, "its outputs differ from those of torch"
-    expected = [runs["torch"](inputs) for inputs in trials]
+    expected = [runs["torch"](inputs) for inputs in probes]
     within = tolerance(next(network.parameters()).dtype)
     graph.unlink(missing_ok=True)
     for name in (name for name in names if name in OF_GRAPHS):
         try:
             if not graph.exists():
-                export(network, trials[0], graph)
+                export(network, probes[0], graph)
             run = _of_graph(name, graph, member).run
-            if all(are_equal(run(inputs), outputs, within) for inputs, outputs in zip(trials, expected, strict=True)):
+            if all(are_equal(run(inputs), outputs, within) for inputs, outputs in zip(probes, expected, strict=True)):
                 runs[name] = run
         except (OSError, Unavailable):
             raise
@@ -244,7 +244,7 @@ def _race(
     seconds = dict.fromkeys(runs, np.inf)
     for name, run in ROUNDS * list(runs.items()):
         started = time.process_time()
-        for inputs in trials[:-1]:
+        for inputs in probes[:-1]:
             run(inputs)
         seconds[name] = min(seconds[name], max(1e-9, time.process_time() - started))
     return seconds, failure
@@ -255,7 +255,7 @@ def export(network: Any, inputs: Inputs, graph: Path) -> None:
     dtype = next(network.parameters()).dtype
     tensors = {name: torch.from_numpy(a).to(dtype=dtype if a.dtype.kind == "f" else None) for name, a in inputs.items()}
     axes = {name: {0: "items", 1: "tokens"} if array.ndim == 2 else {0: "items"} for name, array in inputs.items()}
-    with warnings.catch_warnings(action="ignore"), torch.no_grad():  # about fixed branches, which the trials look for
+    with warnings.catch_warnings(action="ignore"), torch.no_grad():  # about fixed branches, which the probes look for
         torch.onnx.export(
             network,
             (tensors, {}),

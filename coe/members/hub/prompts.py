@@ -18,7 +18,7 @@ _BOUNDARY_TOKENS = 2
 """A text can take this many more tokens inside a prompt than alone."""
 _CONTEXT_TOKENS = 16
 """A text changes no token of the instructions that is further away than this."""
-_TRIALS = ("a", "", " ", "\n", "Héllo,  WORLD!\n\tIt's 3.5% … 東京 🙂 ")
+_PROBES = ("a", "", " ", "\n", "Héllo,  WORLD!\n\tIt's 3.5% … 東京 🙂 ")
 
 
 class PromptEncoder:
@@ -73,7 +73,7 @@ class PromptEncoder:
             shortened = head + self._tokenize(tail + text + self._after).ids[n_dropped:]
             return bool(shortened == self._tokenize(self._before + text + self._after).ids)
 
-        if n_dropped >= 0 and all(map(is_same, _TRIALS)):
+        if n_dropped >= 0 and all(map(is_same, _PROBES)):
             self._head = head
             self._tail = tail
             self._n_dropped = n_dropped

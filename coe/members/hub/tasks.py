@@ -132,7 +132,7 @@ class Task(ABC):
         self._fit(network.model)
         wanted, code = self.wanted_engine, fingerprint(source.member, source.base_dir)
         try:
-            self.engine = engines.chosen(network, wanted, code, self._trials(), source.member.name)
+            self.engine = engines.chosen(network, wanted, code, self._probes(), source.member.name)
         except ValueError as error:
             raise source.invalid(f"cannot run with `engine: {wanted}`", str(error), "write `engine: torch`") from error
 
@@ -279,7 +279,7 @@ class Task(ABC):
         """Find out which inputs the loaded network takes. model: None for a graph."""
 
     @abstractmethod
-    def _trials(self) -> list[Inputs]:
+    def _probes(self) -> list[Inputs]:
         """Inputs for `engines.chosen`."""
 
     @abstractmethod
@@ -331,7 +331,7 @@ class Pictures(Task):
     def made_up(self) -> list[Any]:
         return [images.made_up(number) for number in range(2)]
 
-    def _trials(self) -> list[Inputs]:
+    def _probes(self) -> list[Inputs]:
         return [{"pixel_values": self._pixel_values(item)} for item in self.made_up()]
 
     def _pixel_values(self, item: Any) -> NDArray[Any]:

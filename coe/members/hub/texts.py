@@ -236,7 +236,7 @@ class Texts(Task):
         """Return the outputs that rounding changes only slightly."""
         return outputs
 
-    def _trials(self) -> list[Inputs]:
+    def _probes(self) -> list[Inputs]:
         few = self._rows(self.made_up())
         long = self._rows([" ".join([SENTENCE] * 16)])
         return [self._padded([few[0], few[1], few[-1]]), self._padded(few[:1]), self._padded(long[:1])]

@@ -7,7 +7,7 @@ The fast path has two steps instead:
    can share this step, whatever their limits.
 2. The IDs are truncated and inserted into a *template*: the special tokens, and for zero-shot models a hypothesis.
 
-The templates are read from the library's own output. The fast path is used only if it reproduces that output on trial
+The templates are read from the library's own output. The fast path is used only if it reproduces that output on probe
 texts. Pairs of texts, and tokenizers that are written in Python, always take the library's call.
 """
 
@@ -27,8 +27,8 @@ TokenRow = Mapping[str, list[int]]
 """One sequence: the values of each of the network's inputs, such as `input_ids` and `attention_mask`."""
 
 _SENTENCE = "My card has still not come"
-_TRIALS = ("", " ", " Héllo,  WORLD!\n\tIt's 3.5% … 東京 🙂 ")
-_MAX_TRIAL_TOKENS = 16_384
+_PROBES = ("", " ", " Héllo,  WORLD!\n\tIt's 3.5% … 東京 🙂 ")
+_MAX_PROBE_TOKENS = 16_384
 
 WINDOW_OVERLAP = 0.25
 """The share of a window that the next one repeats, so that a phrase on the boundary is whole in one of them."""
@@ -206,11 +206,11 @@ class TextEncoder:
             templates = self._read_templates()
 
             # Each word has at least one token, so the last text is truncated unless the limit is very high.
-            numbers = " ".join(map(str, range(min(self._max_tokens, _MAX_TRIAL_TOKENS) + 1)))
+            numbers = " ".join(map(str, range(min(self._max_tokens, _MAX_PROBE_TOKENS) + 1)))
             special = " a ".join(self._tokenizer.all_special_tokens)
-            trials = [self._prompt + text for text in (*_TRIALS, special, f"{_SENTENCE} {numbers} a")]
-            expected = self._call_library(trials, self._max_tokens)
-            rows = [template.fill(ids) for ids in self._split_without_prompt(trials) for template in templates]
+            probes = [self._prompt + text for text in (*_PROBES, special, f"{_SENTENCE} {numbers} a")]
+            expected = self._call_library(probes, self._max_tokens)
+            rows = [template.fill(ids) for ids in self._split_without_prompt(probes) for template in templates]
         except Exception:  # the backend raises no narrower type; real items then get the library's own error
             return []
         return templates if rows == expected else []

@@ -67,7 +67,7 @@ CONVENTIONS = (
 
 
 @dataclass(frozen=True)
-class _Trial:
+class _Candidate:
     """A model's answers to the sample in one convention. They are abstentions if it failed."""
 
     convention: Convention
@@ -80,7 +80,7 @@ class _Trial:
     def correct(self) -> int:
         return int(self.is_correct.sum())
 
-    def beats(self, other: _Trial, level: float) -> bool:
+    def beats(self, other: _Candidate, level: float) -> bool:
         """Return whether it is more accurate by a one-sided exact McNemar test."""
         wins = int((self.is_correct & ~other.is_correct).sum())
         losses = int((~self.is_correct & other.is_correct).sum())
@@ -160,13 +160,13 @@ def _compare_conventions(member: Member, pool: Pool, folder: Path, sample: Image
         others = [convention for convention in conventions if convention.options != configured]
         conventions = [Convention("its options", configured), *others]
 
-    trials = [_run_trial(member, pool, folder, sample, convention) for convention in conventions]
-    working = [trial for trial in trials if (trial.answers >= 0).any()]
+    candidates = [_score_convention(member, pool, folder, sample, convention) for convention in conventions]
+    working = [candidate for candidate in candidates if (candidate.answers >= 0).any()]
     if not working:  # the error is reported when the model runs on all rows
         return InferredOptions()
 
     # An integer input rejects the fractions of 0..1, so its default is 0..255.
-    default = working[0] if inputs.takes_integers and not is_configured else trials[0]
+    default = working[0] if inputs.takes_integers and not is_configured else candidates[0]
 
     if sample.weights is None:
         return _without_labels(member, default, working, is_channels_last=is_channels_last)
@@ -181,7 +181,9 @@ def _inspect_graph(member: Member, pool: Pool, folder: Path) -> tuple[GraphInput
         return runner.graph_inputs, runner.geometry
 
 
-def _run_trial(member: Member, pool: Pool, folder: Path, sample: ImageSample, convention: Convention) -> _Trial:
+def _score_convention(
+    member: Member, pool: Pool, folder: Path, sample: ImageSample, convention: Convention
+) -> _Candidate:
     x = sample.images.x
     labels = sample.images.y
     try:
@@ -196,22 +198,22 @@ def _run_trial(member: Member, pool: Pool, folder: Path, sample: ImageSample, co
     meant = answers
     if sample.weights is not None and "classes" not in member.options:
         meant = in_likely_order(answers, labels, len(pool.classes))
-    return _Trial(convention, answers, (meant == labels) & (answers >= 0), bool((meant != answers).any()))
+    return _Candidate(convention, answers, (meant == labels) & (answers >= 0), bool((meant != answers).any()))
 
 
 def _with_labels(
-    member: Member, default: _Trial, trials: Sequence[_Trial], sample: ImageSample, *, is_configured: bool
+    member: Member, default: _Candidate, candidates: Sequence[_Candidate], sample: ImageSample, *, is_configured: bool
 ) -> InferredOptions:
     # If the default is worse than a constant answer, beating it proves nothing.
     majority = np.bincount(sample.images.y).max()
-    better = [trial for trial in trials if trial.correct > max(default.correct, majority)]
+    better = [candidate for candidate in candidates if candidate.correct > max(default.correct, majority)]
     if not better:
         return InferredOptions(_changed_options(default))
 
-    leader = max(better, key=lambda trial: trial.correct)
-    plausible = [trial for trial in better if not leader.beats(trial, RIVAL_LEVEL)]
-    proven = [trial for trial in plausible if trial.beats(default, SWITCH_LEVEL)]
-    best = min(proven, key=lambda trial: trial.is_reordered, default=leader)
+    leader = max(better, key=lambda candidate: candidate.correct)
+    plausible = [candidate for candidate in better if not leader.beats(candidate, RIVAL_LEVEL)]
+    proven = [candidate for candidate in plausible if candidate.beats(default, SWITCH_LEVEL)]
+    best = min(proven, key=lambda candidate: candidate.is_reordered, default=leader)
     line = _line(member, best.convention)
     evidence = (
         f"classifies {best.correct} of {len(best.answers)} labeled images correctly with {best.convention.name}, and "
@@ -223,7 +225,9 @@ def _with_labels(
     is_better_overall = sample.weights[best.is_correct].sum() > sample.weights[default.is_correct].sum()
     if proven and is_better_overall and not is_configured:
         note = f"{member.name} {evidence}, so it is run with {best.convention.name}: `{line}`."
-        rivals = [trial.convention.name for trial in plausible if trial is not best and not trial.is_reordered]
+        rivals = [
+            candidate.convention.name for candidate in plausible if candidate is not best and not candidate.is_reordered
+        ]
         if rivals:
             note += f" The labels also fit {' and '.join(rivals)}; if it was trained differently, set these options."
         return InferredOptions(dict(best.convention.options), note)
@@ -237,16 +241,18 @@ def _with_labels(
 
 
 def _without_labels(
-    member: Member, default: _Trial, trials: Sequence[_Trial], *, is_channels_last: bool
+    member: Member, default: _Candidate, candidates: Sequence[_Candidate], *, is_channels_last: bool
 ) -> InferredOptions:
     options = _changed_options(default)
-    changes = max(int((trial.answers != default.answers).sum()) for trial in trials)
+    changes = max(int((candidate.answers != default.answers).sum()) for candidate in candidates)
     if not changes and len(np.unique(default.answers)) > 1:
         return InferredOptions(options)
 
     # Keras is the usual source of channels last, and its models most often take 0..255.
     likely = ZERO_TO_255 if is_channels_last else default.convention
-    others = [f"`{_keys(c)}` for {c.name}" for c in (trial.convention for trial in trials) if c is not likely]
+    others = [
+        f"`{_keys(c)}` for {c.name}" for c in (candidate.convention for candidate in candidates) if c is not likely
+    ]
     remedy = f"write `{_line(member, likely)}` if it was trained with {likely.name}"
     if others:
         remedy += f"; instead of `{_keys(likely)}`, use {', '.join(others)}"
@@ -264,7 +270,7 @@ def _without_labels(
     return InferredOptions(options, note, problem)
 
 
-def _changed_options(default: _Trial) -> dict[str, Any]:
+def _changed_options(default: _Candidate) -> dict[str, Any]:
     """Return the options that the model needs for its default convention."""
     return dict(ZERO_TO_255.options) if default.convention is ZERO_TO_255 else {}
 

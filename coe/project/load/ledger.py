@@ -18,11 +18,11 @@ from coe.ledger.report.pricing.timeline import is_stand_in
 from coe.ledger.report.speeds import is_deviation
 from coe.placement.evidence import awaited_before_falling
 from coe.project.cache import ProjectCache
-from coe.project.layout import LEDGER
 from coe.project.load.exports import Series
 from coe.project.load.units import PER_SECOND
 from coe.project.reading import lock_reader
 from coe.project.served_plan import last_served
+from coe.project.store_entries import LEDGER
 from coe.types.base import significant
 from coe.types.sums import HOUR_S, Period, cut, seconds_in, union
 

@@ -9,7 +9,7 @@ from functools import partial
 from coe.io.storage.versioned import write_fields
 from coe.members.embedding_store import EmbeddingStore, storing_embeddings
 from coe.project.folder import ProjectFolder
-from coe.project.layout import EMBEDDED_DATA, EMBEDDINGS
+from coe.project.store_entries import EMBEDDED_DATA, EMBEDDINGS
 
 
 def embedding_once(project: ProjectFolder, step: str = "") -> AbstractContextManager[EmbeddingStore]:

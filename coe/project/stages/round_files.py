@@ -17,7 +17,7 @@ from coe.io.storage import files
 from coe.ledger.input_sample import content_of
 from coe.project.answered_rows import read_answered_rows
 from coe.project.folder import ProjectFolder
-from coe.project.layout import EXPORTS, HELD_OUT_FILE, SETTINGS_FILE, TRAINING_FILE
+from coe.project.store_entries import EXPORTS, HELD_OUT_FILE, SETTINGS_FILE, TRAINING_FILE
 from coe.types import FrozenModel, Tokens
 from coe.types.pool import Column
 

@@ -231,7 +231,7 @@ class Backends:
     def describe_sent_columns(self, model: str) -> str:
         """Return a sentence that names the columns that a hosted model gets."""
         member = self.pool.member(model)
-        columns = member.columns or self.runner.layout.features
+        columns = member.columns or self.runner.schema.features
         host = urlsplit(str(member.options["base_url"])).hostname
         return f"{model} at {host} gets the column{'s' if len(columns) > 1 else ''} {', '.join(columns)}."
 

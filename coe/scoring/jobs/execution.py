@@ -137,7 +137,7 @@ class JobExecutor:
         answered_by_tier = np.zeros(len(cascade.tiers), dtype=np.int64)
 
         def tables() -> Iterator[Any]:
-            for block, outputs in self._runner.blocks(id_names or self._runner.layout.features[:1]):
+            for block, outputs in self._runner.blocks(id_names or self._runner.schema.features[:1]):
                 results = cascade_results(cascade, outputs, prefers_reference=prefers_reference, scales=scales)
                 answered_by_tier[:] += np.bincount(results.tier[results.answer >= 0], minlength=len(cascade.tiers))
                 self._runner.progress(f"writing {output.name}", int(block.rows[-1]) + 1, source.rows)
@@ -147,7 +147,7 @@ class JobExecutor:
         output.check_unchanged()
         self._state.update(output=output.name)
         output.write(tables())
-        save_order(self._project, self._runner.layout.features)
+        save_order(self._project, self._runner.schema.features)
 
         n_errors = source.rows - int(answered_by_tier.sum())
         self._state.update(output_stamp=output.stamp, answered=tuple(answered_by_tier.tolist()), errors=n_errors)

@@ -28,7 +28,7 @@ from coe.project.stages.inputs import Inputs
 from coe.project.stages.node_profiles import NodeProfiles
 from coe.project.stages.pricing import Hardware, hosted_prices
 from coe.project.stages.timings import CpuTimer
-from coe.scoring.items import Layout
+from coe.scoring.items import ItemSchema
 from coe.scoring.jobs.table_sample import TableSample
 from coe.scoring.source import TableSource
 from coe.types import BEST, Member, Prices, Profiles
@@ -72,7 +72,7 @@ class ScoringProject(ProjectFolder):
     """A project folder whose `file` includes the options of a scoring job.
 
     The table's rows must have the format of the project's `data`. Without `data`, the format is inferred from a sample
-    of the table. Call `sample.read` and `infer_layout` before using `prices` or `profile_models`.
+    of the table. Call `sample.read` and `infer_schema` before using `prices` or `profile_models`.
 
     Attributes:
         source: The table to score.
@@ -135,7 +135,7 @@ class ScoringProject(ProjectFolder):
             return self.sample.possible_features()
         return self.sample.match_features(self._inputs.rows.features)
 
-    def infer_layout(self, sample: Table) -> Layout:
+    def infer_schema(self, sample: Table) -> ItemSchema:
         """Work out how the table's rows become the models' inputs, given random rows with the `input_columns`.
 
         Raises:
@@ -152,7 +152,7 @@ class ScoringProject(ProjectFolder):
             pool = pool.model_copy(update={"columns": self.sample.allow_fractions(pool.columns)})
 
         path = self.sample.path_for(list(self.source.reader.columns))
-        return Layout(pool, features, path, self.folder, self._infers_format, item_format)
+        return ItemSchema(pool, features, path, self.folder, self._infers_format, item_format)
 
     def list_data(self) -> ProjectData:
         """Return the project's data together with the job's table, whose rows reach the workers only in calls."""

@@ -74,23 +74,23 @@ def run_job(
     project.progress(f"reading {source.name}", 0, 1)
     sample = PilotRows.read(scoring, options.seed)
     output.check_schema(scoring.sample.copied)
-    notes = TableNotes.collect(source, scoring.sample, sample.layout, output)
+    notes = TableNotes.collect(source, scoring.sample, sample.schema, output)
     reference = scoring.differs.of if plan is None else plan.workload.reference
-    pool = _job_pool(project, sample.layout.pool, plan, reference, source.rows)
+    pool = _job_pool(project, sample.schema.pool, plan, reference, source.rows)
     long_rows = _long_row_notes(scoring, pool, sample)
     guarantee_notes = _guarantee_notes(project, plan, sample)
     model_notes = (*scoring.model_notes(), *reply_warnings(scoring, pool, sample.shared.x))
     notes = replace(notes, warnings=(*notes.warnings, *model_notes, *long_rows, *guarantee_notes))
 
     with ExitStack() as stack:
-        state = JobState(project, source, sample.layout, options.max_failed, stack)
+        state = JobState(project, source, sample.schema, options.max_failed, stack)
         stack.enter_context(output.lock(project.cache.path(f"{records.JOBS}/locks")))
         state.open_job(pool, reference, _goal_key(scoring, plan, options), output, overwrite=options.overwrite)
         project.progress(f"reading {source.name}", 1, 1)
         if state.job.is_finished:
             return notes.add_to_bill(records.bill_of(project, state.job))
 
-        runner = PassRunner(source, sample.layout, state.stores, state.open_meter(), project.progress)
+        runner = PassRunner(source, sample.schema, state.stores, state.open_meter(), project.progress)
         backends = Backends(scoring, options, pool, state, runner, sample.read_cost, stack)
         consent = Consent(
             source.name, runner.meter.budget, options.max_usd, lambda quote: is_confirmed(notes.add_to(quote))

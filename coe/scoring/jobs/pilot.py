@@ -23,7 +23,7 @@ from coe.members.predict import batch_size
 from coe.members.profiling.stopwatch import time_call
 from coe.members.profiling.timing_sample import lengths
 from coe.members.students.row_division import MAX_TRAINING_ROWS
-from coe.scoring.items import Items, Layout
+from coe.scoring.items import Items, ItemSchema
 from coe.scoring.jobs.backends import PILOT_TASK_ROWS, Backends, ReadCost
 from coe.scoring.jobs.consent import Consent
 from coe.scoring.jobs.inputs import ScoringProject
@@ -49,7 +49,7 @@ TIMED_RUNS = 4
 class PilotRows:
     """The items of the pilot sample, in random order."""
 
-    layout: Layout
+    schema: ItemSchema
     shared: Items
     """The items that all models answer."""
     training: Items
@@ -59,7 +59,7 @@ class PilotRows:
 
     @classmethod
     def read(cls, project: ScoringProject, seed: int) -> PilotRows:
-        """Draw the sample, and infer the table's layout from it.
+        """Draw the sample, and infer the table's schema from it.
 
         Raises:
             InvalidInput: Most of its rows cannot be read.
@@ -71,12 +71,12 @@ class PilotRows:
         rows = rng.choice(source.rows, n_shared + _training_size(project), replace=False)
 
         sample, scan_s = _time(partial(project.sample.read, rows, project.input_columns))
-        layout = project.infer_layout(sample)
+        schema = project.infer_schema(sample)
 
-        n_used = min(len(rows), n_shared + MAX_TRAINING_IMAGES) if layout.has_images else len(rows)
+        n_used = min(len(rows), n_shared + MAX_TRAINING_IMAGES) if schema.has_images else len(rows)
         parts = np.split(np.arange(n_used), [n_shared])
         (shared, training), convert_s = _time(
-            lambda: [layout.to_items(rows[part], rows_of(sample, part)) for part in parts]
+            lambda: [schema.to_items(rows[part], rows_of(sample, part)) for part in parts]
         )
         check_failure_rate(source, len(shared.errors), n_shared, next(iter(shared.errors.values()), ""))
 
@@ -86,9 +86,9 @@ class PilotRows:
             scan_s=scan_s,
             row_s=convert_s / n_used,
             row_bytes=float(lengths(shared.x).mean()) * bytes_per_element,
-            batch_rows=batch_size(DataSet(shared.x, rows, empty, empty, columns=layout.pool.columns)),
+            batch_rows=batch_size(DataSet(shared.x, rows, empty, empty, columns=schema.pool.columns)),
         )
-        return cls(layout, shared, training, read_cost, seed)
+        return cls(schema, shared, training, read_cost, seed)
 
 
 class Pilot:

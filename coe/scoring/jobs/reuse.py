@@ -187,7 +187,7 @@ class TierSupply:
         # The pool of a small table has only the reference model.
         for name in kept.tier.members:
             if name not in self._state.stores:
-                self._add_model(self._backends.runner.layout.pool.member(name))
+                self._add_model(self._backends.runner.schema.pool.member(name))
         self._pilot.run_preview(kept.tier.members)
 
     def _judge(self, kept: KeptTier) -> str:
@@ -234,7 +234,7 @@ class TierSupply:
 
     @property
     def _shelf(self) -> TierShelf:
-        all_models = self._backends.runner.layout.pool
+        all_models = self._backends.runner.schema.pool
         key = self._state.tier_key(all_models, self._reference, self._project.file.students)
         return TierShelf(self._project, key, self._state.students_folder)
 

@@ -29,7 +29,7 @@ from coe.project.folder import ProjectFolder
 from coe.scoring.answer_cache import SECONDS_PER_DAY, AnswerCache, ModelAnswers
 from coe.scoring.budget import Budget
 from coe.scoring.failures import FailureLimit
-from coe.scoring.items import Layout
+from coe.scoring.items import ItemSchema
 from coe.scoring.passes import CostMeter
 from coe.scoring.result_file import ResultFile
 from coe.scoring.source import TableSource
@@ -55,20 +55,20 @@ class JobState:
     """Whether this run has created the job."""
 
     def __init__(
-        self, project: ProjectFolder, source: TableSource, layout: Layout, max_failed: float, stack: ExitStack
+        self, project: ProjectFolder, source: TableSource, schema: ItemSchema, max_failed: float, stack: ExitStack
     ) -> None:
         self.failure_limit = FailureLimit(source.name, source.rows, max_failed)
         self._project = project
         self._source = source
         self._stack = stack
-        self._classes = layout.pool.classes
+        self._classes = schema.pool.classes
         self.stores: dict[str, OutputStore] = {}
         self._paid_under: dict[str, str] = {}
         """For each hosted model's fingerprint, the one under which its answers are stored."""
 
-        item_format = layout.item_format
+        item_format = schema.item_format
         self._table_id = digest(
-            source.fingerprint(), layout.files_fingerprint(source), layout.features, item_format, layout.allows_nan
+            source.fingerprint(), schema.files_fingerprint(source), schema.features, item_format, schema.allows_nan
         )
         self._folder = private_folder(project.cache.path(f"{records.JOBS}/outputs/{self._table_id[:16]}"))
 

@@ -11,7 +11,7 @@ from coe.io.data.label_column import few
 from coe.ledger.report.jobs import Estimate, JobBill
 from coe.ledger.report.views.text import in_text
 from coe.scoring.id_columns import FILE_COLUMN, is_formula, string_array
-from coe.scoring.items import Layout
+from coe.scoring.items import ItemSchema
 from coe.scoring.jobs.table_sample import TableSample
 from coe.scoring.result_file import ResultFile
 from coe.scoring.source import TableSource
@@ -29,15 +29,15 @@ class TableNotes:
     """What is left out, empty or changed. They precede the estimate, and are repeated in the bill."""
 
     @classmethod
-    def collect(cls, source: TableSource, sample: TableSample, layout: Layout, output: ResultFile) -> TableNotes:
+    def collect(cls, source: TableSource, sample: TableSample, schema: ItemSchema, output: ResultFile) -> TableNotes:
         """Return the notes about a table whose sample has been read."""
         warnings = (
             *source.reader.notes,
             *_describe_malformed_lines(source, output),
-            *sample.warnings(layout.features),
-            *_describe_formulas(sample, layout.pool.classes, output),
+            *sample.warnings(schema.features),
+            *_describe_formulas(sample, schema.pool.classes, output),
         )
-        return cls(tuple(_describe_columns(source, sample, layout)), warnings)
+        return cls(tuple(_describe_columns(source, sample, schema)), warnings)
 
     def add_to(self, estimate: Estimate) -> Estimate:
         """Return an estimate whose text starts with the notes."""
@@ -50,14 +50,14 @@ class TableNotes:
         return replace(bill, notes=(*self.warnings, *bill.notes), estimate=estimate)
 
 
-def _describe_columns(source: TableSource, sample: TableSample, layout: Layout) -> Iterator[str]:
-    if len(layout.features) > 1 and layout.pool.is_array:
-        yield f"The models get these columns, in this order: {few(layout.features)}."
+def _describe_columns(source: TableSource, sample: TableSample, schema: ItemSchema) -> Iterator[str]:
+    if len(schema.features) > 1 and schema.pool.is_array:
+        yield f"The models get these columns, in this order: {few(schema.features)}."
     if sample.is_reordered:
         yield "The table's columns were put in the order of the models or of earlier jobs; --column sets another."
 
     if not sample.id_columns:
-        others = [name for name in source.reader.columns if name not in layout.features]
+        others = [name for name in source.reader.columns if name not in schema.features]
         if len(source.reader.parts) > 1:
             others.append(f"{FILE_COLUMN} for the name of the part")
         examples = f", such as {few(others)}" if others else ""

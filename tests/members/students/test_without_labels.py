@@ -24,7 +24,7 @@ from coe.ledger.report.views.html import render_html
 from coe.ledger.report.views.text import render_text
 from coe.members.students import mlp, training
 from coe.placement.simulator.arrivals import poisson, stream
-from coe.placement.simulator.trial import Trial
+from coe.placement.simulator.simulation import Simulator
 from tests.estimator.fixed_timings import fix_timings
 from tests.gateway.provider_case import Provider, running
 
@@ -118,7 +118,7 @@ def test_all_output_says_differs_and_claims_no_accuracy(folder, capsys, monkeypa
         assert run([name, str(folder), *options]) == 0
     project = coe.open(folder)
     plan, table = project.plan(), project.predictions()
-    trial = Trial(plan, project.profiles(), table.split("certification"))
+    trial = Simulator(plan, project.profiles(), table.split("certification"))
     records = trial.run(poisson(stream(0, "a"), 400, 1), with_records=True).records
     report = summarise(plan, records, table=table)
     page = re.sub(r"<style.*?</style>|<[^>]*>", " ", render_html(report), flags=re.DOTALL)

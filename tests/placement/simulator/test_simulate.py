@@ -24,8 +24,8 @@ from coe.placement.simulator import verify
 from coe.placement.simulator.arrivals import gamma, poisson, replay, stream, summary
 from coe.placement.simulator.compiled_run import records_of, run_compiled
 from coe.placement.simulator.figures import interval
-from coe.placement.simulator.trial import Simulation, Trial
-from coe.placement.simulator.trial import simulate as simulation
+from coe.placement.simulator.simulation import Simulation, Simulator
+from coe.placement.simulator.simulation import simulate as simulation
 from coe.placement.simulator.verify import judged, verdict
 from coe.project.traces import read_trace
 from coe.types import Failures, Link, NodeLoss, Profiles, Scenario, Sites, Workload
@@ -235,7 +235,7 @@ def test_bad_input_is_named(what: Any, message: str) -> None:
 def test_what_the_compiled_engine_does_not_know_is_run_by_the_routers_code() -> None:
     loss = NodeLoss(at_s=5.0, node_type="t4-node")
     scenario = Scenario(node_start_s=2.0, failures=Failures(losses=(loss,)))
-    run = Trial(PLAN, PROFILES, SAMPLE, scenario).run(arrivals(duration_s=10.0), with_records=True)
+    run = Simulator(PLAN, PROFILES, SAMPLE, scenario).run(arrivals(duration_s=10.0), with_records=True)
     assert "t4-node #4 lost" in str(Simulation(PLAN, (run,)))
     assert summarise(PLAN, run.records).served.answered > 0
     assert run.engine == "router"
@@ -307,7 +307,7 @@ def test_an_imported_trace_sets_a_workloads_rate(tmp_path: Path) -> None:
 @pytest.mark.slow
 def test_a_long_run_says_how_long_it_takes_and_how_far_it_is() -> None:
     """The router's own code takes hours for a day's queries, which the compiled engine simulates in seconds."""
-    slow, told = Trial(PLAN, PROFILES, SAMPLE, Scenario()), list[tuple[int, int]]()
-    assert slow.lasts_s(10**8) > 3600 > Trial(PLAN, PROFILES, SAMPLE).lasts_s(10**8)
+    slow, told = Simulator(PLAN, PROFILES, SAMPLE, Scenario()), list[tuple[int, int]]()
+    assert slow.lasts_s(10**8) > 3600 > Simulator(PLAN, PROFILES, SAMPLE).lasts_s(10**8)
     slow.run(arrivals(duration_s=25.0), progress=lambda done, total: told.append((done, total)))
     assert [done for done, _ in told] == [*range(0, told[0][1], 1000)]

@@ -20,8 +20,8 @@ from coe.placement.simulator.auditing import SimulatedAudits
 from coe.placement.simulator.members import replies_of
 from coe.placement.simulator.router_run import RouterRun, run_routers
 from coe.placement.simulator.shared_gpus import SharedGpu
+from coe.placement.simulator.simulation import Simulation, Simulator
 from coe.placement.simulator.stations import SimulatedReplica, station_of
-from coe.placement.simulator.trial import Simulation, Trial
 from coe.placement.simulator.virtual_clock import run_virtually
 from coe.placement.solver.packing import pack_nodes
 from coe.router.audits import AuditSampler, usd_per_audit
@@ -281,7 +281,7 @@ def test_simulator_and_service_write_the_same_ledger(tmp_path: Path, tighten: bo
 
 
 def test_a_trial_says_what_audits_cost_and_what_they_would_show() -> None:
-    trial = Trial(PLAN, PROFILES, SAMPLE, audits=RICH)
+    trial = Simulator(PLAN, PROFILES, SAMPLE, audits=RICH)
     found = Simulation(PLAN, (trial.run(came(10.0, 0)),))
     told = found.text()
     for part in (

@@ -7,7 +7,7 @@ import pytest
 from coe.cost.capacity import ROUTER_CALL_S, ROUTER_QUERY_S
 from coe.placement.request import single_model_cascade
 from coe.placement.simulator.arrivals import poisson, stream
-from coe.placement.simulator.trial import Trial
+from coe.placement.simulator.simulation import Simulator
 from coe.placement.solver.cpu_time import planned_cpu_time
 from coe.types import Audits, Prices, Profiles
 from coe.types.records import BatchRun
@@ -52,7 +52,7 @@ def test_the_replicas_time_matches_a_simulation():
     plan = plan_case.planned(single_model_cascade("small"), profiles=profiles, prices=CPUS, rate_per_s=300.0)
     arrival_s = poisson(stream(0, "arrivals"), 300, 10)
 
-    trial = Trial(plan, profiles, factories.table(n=400).split("certification"))
+    trial = Simulator(plan, profiles, factories.table(n=400).split("certification"))
     calls = [record for record in trial.run(arrival_s, with_records=True).records if isinstance(record, BatchRun)]
     cpu_time = planned_cpu_time(plan, profiles)
 

@@ -11,8 +11,9 @@ from __future__ import annotations
 
 from collections.abc import Callable, Sequence
 from dataclasses import dataclass
+from functools import partial
 from statistics import NormalDist
-from typing import Literal
+from typing import TYPE_CHECKING, Literal
 
 import numpy as np
 
@@ -28,6 +29,10 @@ from coe.types.base import significant
 from coe.types.records import Record
 from coe.types.sums import HOUR_S
 from coe.types.tables import PredictionTable
+from coe.utils.moved_modules import renamed
+
+if not TYPE_CHECKING:  # a type checker would accept any misspelled name
+    __getattr__ = partial(renamed, __name__)
 
 IN_WORDS = {"compiled": "compiled queues, with the router's rules", "router": "the router's own code"}
 """Engine -> what it runs."""
@@ -41,7 +46,7 @@ SHOWN = 12
 
 
 @dataclass(frozen=True)
-class Trial:
+class Simulator:
     """A plan to simulate, with all options but the arrivals."""
 
     plan: Plan
@@ -72,7 +77,7 @@ class Trial:
         *,
         with_records: bool = False,
         progress: Callable[[int, int], None] = lambda _done, _total: None,
-    ) -> TrialRun:
+    ) -> SimulatedRun:
         """Serve queries that arrive at `arrival_s` (rising seconds from 0) and replay the rows `item`, else random ones.
 
         progress: gets the number of queries that have arrived, and of all, where the router's own code runs.
@@ -88,7 +93,7 @@ class Trial:
                 seed=seed,
             )
             records = tuple(compiled.records_of(self.plan, self.predictions, found)) if with_records else ()
-            return TrialRun(found.figures, records, engine="compiled")
+            return SimulatedRun(found.figures, records, engine="compiled")
 
         scenario, warnings = self._applicable_scenario()
         served = run_routers(
@@ -103,7 +108,7 @@ class Trial:
             seed=seed,
         )
         records = served.records if with_records else ()
-        return TrialRun(served.figures, records, served.events, engine="router", warnings=warnings)
+        return SimulatedRun(served.figures, records, served.events, engine="router", warnings=warnings)
 
     def _applicable_scenario(self) -> tuple[Scenario | None, tuple[str, ...]]:
         """Return the scenario to run, and a warning for each failure of an instance type that the plan lacks."""
@@ -126,7 +131,7 @@ class Trial:
 
 
 @dataclass(frozen=True)
-class TrialRun:
+class SimulatedRun:
     """One run: its figures, the events of machines, and its ledger where that was asked for."""
 
     figures: Simulated
@@ -141,7 +146,7 @@ class Simulation:
     """Several runs of one plan."""
 
     plan: Plan
-    runs: tuple[TrialRun, ...]
+    runs: tuple[SimulatedRun, ...]
 
     @property
     def figures(self) -> tuple[Simulated, ...]:
@@ -181,7 +186,7 @@ def simulate(
 ) -> Simulation:
     """Simulate a plan under Poisson arrivals.
 
-    To replay traces, simulate audits or get ledger records, use `coe.placement.simulator.trial.Trial`.
+    To replay traces, simulate audits or get ledger records, use `coe.placement.simulator.simulation.Simulator`.
 
     Args:
         plan: The plan to simulate.
@@ -204,10 +209,12 @@ def simulate(
         >>> print(coe.simulate(project.plan(), project.profiles(), project.predictions(), duration_s=10))
         1 run: ... queries in 10 s...
     """
-    trial = Trial(plan, profiles, predictions, scenario)
+    simulator = Simulator(plan, profiles, predictions, scenario)
     rate = rate_per_s or plan.workload.rate_per_s
     seeds = range(seed, seed + replications)
-    return Simulation(plan, tuple(trial.run(poisson(stream(s, "arrivals"), rate, duration_s), seed=s) for s in seeds))
+    return Simulation(
+        plan, tuple(simulator.run(poisson(stream(s, "arrivals"), rate, duration_s), seed=s) for s in seeds)
+    )
 
 
 # --- In words ---------------------------------------------------------------------------------------------------------

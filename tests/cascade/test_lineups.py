@@ -10,7 +10,7 @@ from scipy.stats import binom
 from coe.cascade.certify import certify, certify_all, initial_levels
 from coe.cascade.evaluate import route
 from coe.cascade.forecast import PlannedTest, event_probabilities, expected_cost
-from coe.cascade.layouts import _LayoutSearch
+from coe.cascade.lineups import _LineupSearch
 from coe.cascade.prepared import PreparedSample
 from coe.cascade.search import budget_choices, search
 from coe.cascade.space import AGREEMENT_RULES, Space
@@ -73,13 +73,13 @@ def test_the_costs_of_a_grid_of_steps_equal_those_of_routing():
     costs = {"tiny": 1, "medium": 10, "large": 100}
     table = noisy_models({"tiny": 0.8, "medium": 0.3, "large": 0})
     prepared = PreparedSample.of(table, constant(costs), "large", Space(), {})
-    layouts = _LayoutSearch(prepared, "disagreement", PlannedTest(0.02, 0.05, 600, 600), None)
-    layout = next(layout for layout in layouts.layouts() if len(layout.tiers) == 2)
+    lineups = _LineupSearch(prepared, "disagreement", PlannedTest(0.02, 0.05, 600, 600), None)
+    lineup = next(lineup for lineup in lineups.lineups() if len(lineup.tiers) == 2)
 
-    grid, _, _ = layouts._means_by_steps(layout.tiers)
+    grid, _, _ = lineups._means_by_steps(lineup.tiers)
 
     for steps in np.random.default_rng(0).integers(1, grid.shape, size=(30, 2)):
-        cascade = prepared.cascade(layouts._tiers_at(layout, steps))
+        cascade = prepared.cascade(lineups._tiers_at(lineup, steps))
         assert grid[tuple(steps)] == pytest.approx(mean_cost(cascade, table, costs))
 
 

@@ -1,6 +1,6 @@
 """The search for a threshold path: one or two tiers before the reference model, loosened from strict to loose.
 
-A *layout* is the models and the rules of these tiers. The search chooses only the layout, by the forecast cost of what
+A *lineup* is the models and the rules of these tiers. The search chooses only the lineup, by the forecast cost of what
 it would certify. The certificate then follows its thresholds until a test fails. That is fixed-sequence testing, which
 needs no correction for multiple tests, and it works on samples that are too small to choose thresholds on.
 """
@@ -23,7 +23,7 @@ from coe.types.pool import STUDENT
 from coe.types.variants import is_variant_of
 
 RULES = ("margin", "both")
-"""The rules of a layout: confidence, and agreement with confidence."""
+"""The rules of a lineup: confidence, and agreement with confidence."""
 
 _COST_FACTOR_PER_MODEL = 0.95
 """The factor by which each additional model must lower the cost, since it needs its own replicas and calls."""
@@ -41,7 +41,7 @@ _LOSS_PRICES = np.geomspace(1e4, 1e-3, 70)
 
 
 @dataclass(frozen=True)
-class _Layout:
+class _Lineup:
     """Tiers with their path.
 
     Attributes:
@@ -63,7 +63,7 @@ class _Layout:
 
 @dataclass(frozen=True)
 class ThresholdPath:
-    """The cascades of a layout in the order of their tests, and the expected cost of the cheapest one that passes."""
+    """The cascades of a lineup in the order of their tests, and the expected cost of the cheapest one that passes."""
 
     points: tuple[FrontPoint, ...] = ()
     expected_cost_per_1k: float = np.inf
@@ -77,7 +77,7 @@ def best_threshold_path(
     *,
     is_simple: bool = False,
 ) -> ThresholdPath:
-    """Return the path of the most promising layout.
+    """Return the path of the most promising lineup.
 
     The path is empty if the models return no probabilities, none is cheaper than the reference model, or the sample's
     search space allows none of `RULES`.
@@ -92,21 +92,21 @@ def best_threshold_path(
     if prepared.sample.probs is None:
         return ThresholdPath()
 
-    search = _LayoutSearch(prepared, claim, test, gates)
-    layouts = search.simple_layouts() if is_simple else search.layouts()
+    search = _LineupSearch(prepared, claim, test, gates)
+    lineups = search.simple_lineups() if is_simple else search.lineups()
     max_cost_per_1k = _MAX_COST_SHARE * 1000 * prepared.unit_costs()[prepared.reference]
 
     # The strictest threshold loses nothing, so it suits any limit on the loss. But it also gains nothing.
-    if not layouts or (test.epsilon < 0 and 1000 * layouts[0].expected_cost > max_cost_per_1k):
+    if not lineups or (test.epsilon < 0 and 1000 * lineups[0].expected_cost > max_cost_per_1k):
         return ThresholdPath()
 
-    points = [prepared.front_point(cascade, claim) for cascade in search.cascades(layouts[0])]
+    points = [prepared.front_point(cascade, claim) for cascade in search.cascades(lineups[0])]
     useful = tuple(point for point in points if point.missed is None and point.cost_per_1k < max_cost_per_1k)
-    return ThresholdPath(useful, 1000 * layouts[0].expected_cost) if useful else ThresholdPath()
+    return ThresholdPath(useful, 1000 * lineups[0].expected_cost) if useful else ThresholdPath()
 
 
-class _LayoutSearch:
-    """The layouts of one sample and guarantee."""
+class _LineupSearch:
+    """The lineups of one sample and guarantee."""
 
     def __init__(self, prepared: PreparedSample, claim: Claim, test: PlannedTest, gates: GateLearner | None) -> None:
         self._prepared = prepared
@@ -122,14 +122,14 @@ class _LayoutSearch:
         self._twins = _student_twins(sorted(cheap, key=self._unit_cost.__getitem__))
         self._models = [model for model in cheap if model not in self._twins.values()]
 
-    def simple_layouts(self) -> list[_Layout]:
-        """Return the layouts of one model, the most promising first."""
+    def simple_lineups(self) -> list[_Lineup]:
+        """Return the lineups of one model, the most promising first."""
         models = self._models if "margin" in self._rules else []
-        layouts = (self._forecast([self._scorer.score((model,), "margin")]) for model in models)
-        return sorted((layout for layout in layouts if len(layout.steps)), key=lambda layout: layout.expected_cost)
+        lineups = (self._forecast([self._scorer.score((model,), "margin")]) for model in models)
+        return sorted((lineup for lineup in lineups if len(lineup.steps)), key=lambda lineup: lineup.expected_cost)
 
-    def layouts(self) -> list[_Layout]:
-        """Return the layouts, the most promising first."""
+    def lineups(self) -> list[_Lineup]:
+        """Return the lineups, the most promising first."""
         scorer = self._scorer
         singles = [scorer.score((model,), "margin") for model in self._models] if self._rules else []
         singles.sort(key=lambda tier: self._forecast([tier]).expected_cost)
@@ -140,17 +140,17 @@ class _LayoutSearch:
             gated = [tier for tier in tiers if tier.tier.rule == "margin" and tier.is_loss.any()]
             tiers += [scorer.with_cross_validated_gate(tier, self._gates) for tier in gated]
 
-        layouts = sorted((self._forecast([tier]) for tier in tiers), key=lambda layout: layout.penalized_cost)
+        lineups = sorted((self._forecast([tier]) for tier in tiers), key=lambda lineup: lineup.penalized_cost)
 
         # A cheaper model may answer the clearest items before one of the best tiers, or before any single model.
         firsts = [tier for tier in tiers if len(tier.tier.members) == 1]
-        middles = dict.fromkeys([*(layout.tiers[0] for layout in layouts[:_MAX_MIDDLE_TIERS]), *firsts])
+        middles = dict.fromkeys([*(lineup.tiers[0] for lineup in lineups[:_MAX_MIDDLE_TIERS]), *firsts])
         for first, middle in itertools.product(firsts, middles):
             is_cheaper = first.cost.sum() < middle.cost.sum()
             if is_cheaper and not middle.needs_gate and first.tier.members[0] not in middle.tier.members:
-                layouts.append(self._forecast([first, middle]))
+                lineups.append(self._forecast([first, middle]))
 
-        return sorted((layout for layout in layouts if len(layout.steps)), key=lambda layout: layout.penalized_cost)
+        return sorted((lineup for lineup in lineups if len(lineup.steps)), key=lambda lineup: lineup.penalized_cost)
 
     def _ensembles(self, singles: Sequence[OpenTier]) -> Iterator[tuple[str, ...]]:
         """Yield the combinations of the best single models that together cost less than the reference model."""
@@ -165,27 +165,27 @@ class _LayoutSearch:
                 if is_allowed and sum(self._unit_cost[model] for model in models) < self._reference_cost:
                     yield models
 
-    def cascades(self, layout: _Layout) -> list[Cascade]:
-        """Return a layout's path. Each cascade with students is followed by its twin in the other precision."""
-        first, *middle = layout.tiers
+    def cascades(self, lineup: _Lineup) -> list[Cascade]:
+        """Return a lineup's path. Each cascade with students is followed by its twin in the other precision."""
+        first, *middle = lineup.tiers
         if first.needs_gate:
             assert self._gates is not None
-            layout = self._forecast([self._scorer.with_stored_gate(first, self._gates), *middle])
+            lineup = self._forecast([self._scorer.with_stored_gate(first, self._gates), *middle])
         if self._prepared.space.fine_thresholds:
-            layout = self._forecast(
-                [self._fine_scorer.score(tier.tier.members, tier.tier.rule) for tier in layout.tiers]
+            lineup = self._forecast(
+                [self._fine_scorer.score(tier.tier.members, tier.tier.rule) for tier in lineup.tiers]
             )
 
         # A few of the steps that are certain to pass are enough.
-        certain = int((np.minimum.accumulate(layout.pass_scores) >= _CERTAIN_SCORE).sum())
+        certain = int((np.minimum.accumulate(lineup.pass_scores) >= _CERTAIN_SCORE).sum())
         path = []
-        for index in (*evenly_spaced(certain, _MAX_CERTAIN_STEPS), *range(certain, len(layout.steps))):
-            tiers = self._tiers_at(layout, layout.steps[index])
+        for index in (*evenly_spaced(certain, _MAX_CERTAIN_STEPS), *range(certain, len(lineup.steps))):
+            tiers = self._tiers_at(lineup, lineup.steps[index])
             path += [tiers, tuple(map(self._twin_of, tiers))]
         return [self._prepared.cascade(tiers) for tiers in dict.fromkeys(path)]
 
-    def _tiers_at(self, layout: _Layout, steps: IntArray) -> tuple[Tier, ...]:
-        tiers = [tier.at_step(step) for tier, step in zip(layout.tiers, steps.tolist(), strict=True) if step]
+    def _tiers_at(self, lineup: _Lineup, steps: IntArray) -> tuple[Tier, ...]:
+        tiers = [tier.at_step(step) for tier, step in zip(lineup.tiers, steps.tolist(), strict=True) if step]
         tiers.append(Tier(members=(self._prepared.reference,)))
         last = next(index for index, tier in enumerate(tiers) if tier.always_answers)
         return tuple(tiers[: last + 1])
@@ -195,12 +195,12 @@ class _LayoutSearch:
 
     # --- Forecasts ----------------------------------------------------------------------------------------------------
 
-    def _forecast(self, tiers: Sequence[OpenTier]) -> _Layout:
+    def _forecast(self, tiers: Sequence[OpenTier]) -> _Lineup:
         """Trace the path of some tiers, and forecast its certification."""
         cost, loss, gain = self._means_by_steps(tiers)
         steps = _loosening_steps(cost / self._reference_cost, loss)
         if not len(steps):
-            return _Layout(tiers, steps, np.empty(0), np.inf)
+            return _Lineup(tiers, steps, np.empty(0), np.inf)
 
         on_path = tuple(steps.T)
         pass_scores = self._pass_scores(tiers, loss[on_path], gain[on_path])
@@ -208,7 +208,7 @@ class _LayoutSearch:
         # Gains can make a looser cascade safer than a stricter one, and testing must start where it is safest.
         start = int(np.minimum(pass_scores, _CERTAIN_SCORE).argmax()) if gain.any() else 0
         cost_after_tests = expected_cost(cost[on_path][start:], pass_scores[start:], self._reference_cost)
-        return _Layout(tiers, steps[start:], pass_scores[start:], cost_after_tests)
+        return _Lineup(tiers, steps[start:], pass_scores[start:], cost_after_tests)
 
     def _means_by_steps(self, tiers: Sequence[OpenTier]) -> tuple[FloatArray, FloatArray, FloatArray]:
         """Return the mean cost, loss and gain for every combination of steps. Each array has one axis per tier."""
