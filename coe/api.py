@@ -239,7 +239,7 @@ class Project(ClassifierProject):
 
         Args:
             load: Overrides the planned load, as in `plan`.
-            what_if: Overrides prices and requirements, as in `plan`.
+            what_if: Changes to `coe.yaml`, as in `plan`.
             name: The Ray Serve application, if the project runs as several.
 
         Returns:
@@ -260,7 +260,8 @@ class Project(ClassifierProject):
 
         Args:
             load: Overrides the planned load, such as ``"400/s"``.
-            what_if: Overrides prices and requirements, such as ``{"aws/g4dn.xlarge": 0.10, "p99": "100 ms"}``.
+            what_if: Changes to `coe.yaml` as for `coe plan --what-if`, such as ``{"p99": "100 ms", "cascade": None}``.
+                They spend no error budget, so a cascade that would need a new test has no certificate.
 
         Returns:
             A `Plan`, or a `Forecast` for a gateway with self-hosted models. `coe plan --json` prints the same.

@@ -12,7 +12,7 @@ from typing import Annotated
 import typer
 
 from coe.cli.consent import ask_first, is_attended
-from coe.cli.console import HERE, Folder, Yes, place, refuse_together, say, set_project, show, steps
+from coe.cli.console import HERE, WORD_SEPARATOR, Folder, Yes, place, refuse_together, say, set_project, show, steps
 from coe.errors import InvalidInput, Problem, is_cluster_folder
 from coe.gateway.project.kind import Gateway
 from coe.io.storage import files
@@ -352,7 +352,15 @@ def plan(
     ] = None,
     what_if: Annotated[
         list[str] | None,
-        typer.Option("--what-if", metavar="KEY=VALUE ...", help="Compare with a different load, SLO or price."),
+        typer.Option(
+            "--what-if",
+            metavar="KEY=VALUE ...",
+            help="Compare with a change of any keys of coe.yaml. Repeat the option for further variants.",
+        ),
+    ] = None,
+    html: Annotated[
+        Path | None,
+        typer.Option("--html", help="With --what-if: write the comparison as a page to this file.", callback=place),
     ] = None,
     against: Annotated[
         Path | None, typer.Option("--against", metavar="PLAN", help="Compare with an earlier plan (.coe/plan.yaml).")
@@ -411,19 +419,20 @@ def plan(
       coe plan
       coe plan --details
       coe plan --what-if load=400/s aws/g4dn.xlarge=0.10
+      coe plan --what-if load=2x --what-if accuracy=3% --html options.html
       coe plan --against main-plan.yaml --at-most 10%
       coe plan --yaml
       coe plan --write cluster
       coe plan --measure 10.0.0.5:6379
     """
-    from coe.placement.what_if import parse_changes
-
-    changes = parse_changes([*(what_if or ()), *(word for word in words or () if "=" in word)])
+    changes = _what_ifs(what_if or (), [word for word in words or () if "=" in word])
     folders = [word for word in words or () if "=" not in word]
     if len(folders) > 1:
         raise InvalidInput(Problem("", "expected one folder", " ".join(folders)))
     refuse_together(what_if=changes, against=against, write=write)
     refuse_together(json=as_json, yaml=as_yaml, against=against, write=write)
+    if html is not None and not changes:
+        raise InvalidInput(Problem("--html", "needs variants to compare", remedy="add --what-if load=2x"))
     if at_most is not None and against is None:
         raise InvalidInput(Problem("--at-most", "needs an earlier plan to compare with", remedy="add --against PLAN"))
     if trial is not None and measure is None and write is None:
@@ -435,7 +444,9 @@ def plan(
             regions=True, what_if=changes, against=against, measure=measure, svg=svg, yaml=as_yaml, trial=trial
         )
     ask_first(folder)
-    options = PlanOptions(changes, against, allowed, write, measure, svg, regions, as_json, as_yaml, details, trial)
+    options = PlanOptions(
+        changes, against, allowed, write, measure, svg, regions, as_json, as_yaml, details, trial, html
+    )
     if measure is None and write is None:
         _print(_read(folder, "coe plan", lambda kind: kind.plan(options, say)))
         return
@@ -443,6 +454,17 @@ def plan(
     with _locked(folder, "coe plan") as kind:
         output = kind.plan(options, say)
     _print(output)
+
+
+def _what_ifs(options: Sequence[str], loose_words: Sequence[str]) -> list[dict[str, str]]:
+    """Return the changes of each `--what-if`. Changes that follow no such option belong to all."""
+    if not options and not loose_words:
+        return []
+
+    from coe.project.what_if.edits import parse_changes
+
+    variants = [option.split(WORD_SEPARATOR) for option in options] or [[]]
+    return [parse_changes([*words, *loose_words]) for words in variants]
 
 
 def simulate(

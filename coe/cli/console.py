@@ -75,8 +75,23 @@ def with_common_flags(verb: Callable[..., None]) -> Callable[..., None]:
     return obeying
 
 
+WORD_SEPARATOR = "\0"
+"""No argument of a process can contain it."""
+
+
 class PlainHelpCommand(TyperCommand):
     """A command whose help shows a repeatable value as `<str>...`, where Typer shows the Python type."""
+
+    def parse_args(self, ctx: Any, args: list[str]) -> list[str]:
+        """Join the ``KEY=VALUE`` words after each `--what-if` into its value, since an option takes only one."""
+        joined: list[str] = []
+        for word in args:
+            continues = joined[-2:-1] == ["--what-if"] or (joined and joined[-1].startswith("--what-if="))
+            if continues and "=" in word and not word.startswith("-"):
+                joined[-1] += WORD_SEPARATOR + word
+            else:
+                joined.append(word)
+        return super().parse_args(ctx, joined)
 
     def get_help(self, ctx: Any) -> str:
         def repeated(match: re.Match[str]) -> str:

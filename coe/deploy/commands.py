@@ -111,22 +111,43 @@ class Classifiers(ProjectKind):
         elif options.measure is not None:
             self.results.measure(options.measure)
 
+        if options.what_ifs:
+            return self._compare(options)
+
         needs_details = options.as_json or options.has_details or options.write is not None
-        plan = current = self.results.certified_plan(is_brief=not needs_details)
-        if options.what_if:
-            plan = self.results.stages.plans.plan(what_if=options.what_if, is_brief=not options.as_json)
+        plan = self.results.certified_plan(is_brief=not needs_details)
 
-        if options.svg is None:
-            return self._output_plan(plan, current, options)
+        output = self._output_plan(plan, options)
+        return replace(output, notes=[*_write_plot(plan, options.svg), *output.notes])
 
-        from coe.placement.plan_plot import plan_plot
+    def _compare(self, options: PlanOptions) -> Output:
+        """Show the project beside its what-ifs. `--yaml` and `--svg` describe the last one."""
+        from coe.ledger.report.views.comparison import comparison_lines, comparison_page
+        from coe.placement.diff import diff, format_diff
+        from coe.project.keys.placement_key import plan_as_yaml
+        from coe.project.what_if.comparison import compare
 
-        files.write_text(options.svg, plan_plot(plan))
-        output = self._output_plan(plan, current, options)
-        return replace(output, notes=[f"wrote {options.svg}: a plot of the plan", *output.notes])
+        rows = compare(self.results, self.results.stages, options.what_ifs, is_brief=not options.as_json)
+        now, *variants = rows
+        plans = [(variant.name, variant.plan) for variant in variants if variant.plan is not None]
+        notes = _write_plot(plans[-1][1], options.svg)
 
-    def _output_plan(self, plan: Plan, current: Plan, options: PlanOptions) -> Output:
-        """Format, compare or write a plan, as the options specify. `current` is the plan without `what_if`."""
+        if options.html is not None:
+            files.write_text(options.html, comparison_page(self.project.name, rows))
+            notes.append(f"wrote {options.html}: open it in a browser")
+
+        if options.as_json:
+            return Output(verbatim=json_text([row.as_dict() for row in rows]), notes=notes)
+        if options.as_yaml:
+            return Output(verbatim=plan_as_yaml(plans[-1][1]), notes=notes)
+
+        diffs = [format_diff(diff(now.plan, plan, (now.name, name))) for name, plan in plans if now.plan is not None]
+        headlines = "\n".join(text.partition("\n")[0] for text in diffs)
+        paragraphs = [*(diffs if options.has_details else [headlines]), "\n".join(comparison_lines(rows))]
+        return Output(verbatim="\n\n".join(text.strip("\n") for text in paragraphs if text), notes=notes)
+
+    def _output_plan(self, plan: Plan, options: PlanOptions) -> Output:
+        """Format, compare or write a plan, as the options specify."""
         from coe.project.check.placement_choice import placement_text
         from coe.project.keys.placement_key import plan_as_yaml
 
@@ -135,9 +156,6 @@ class Classifiers(ProjectKind):
         if options.as_yaml:
             return Output(verbatim=plan_as_yaml(plan))
 
-        if options.what_if:
-            changes = ", ".join(f"{key}={value}" for key, value in options.what_if.items())
-            return _plan_diff(current, plan, ("now", changes), max_increase=None)
         if options.against is not None:
             before = files.read(options.against, Plan)
             return _plan_diff(before, plan, (str(options.against), "now"), options.max_increase)
@@ -159,16 +177,20 @@ class Classifiers(ProjectKind):
         return Output(self.results.estimate().details(placement, trade_offs))
 
     def _trade_offs(self, plan: Plan) -> TradeOffs:
+        from coe.cost.money import monthly
+        from coe.ledger.report.views.trade_offs import TradeOffs
         from coe.placement.trade_offs import trade_offs
+        from coe.project.stages.stored_advice import stored_advice
 
         stages = self.results.stages
         request = stages.plans.request([plan.cascade.unmonitored])
+        front = stages.cascades.candidate_front()
+        table = self.results.predictions()
 
-        step = "pricing other cascades"
-        self.project.progress(step, 0, 1)
-        priced = trade_offs(plan, request, stages.cascades.candidate_front(), self.results.predictions())
-        self.project.progress(step, 1, 1)
-        return priced
+        price = partial(trade_offs, plan, request, front, table)
+        return stored_advice(
+            self.results, "trade-offs", TradeOffs, request, price, monthly(plan), plan.cascade, front, table
+        )
 
     def simulate(self, options: SimulateOptions) -> Output:
         from coe.placement.simulator.simulation import Simulation
@@ -315,7 +337,9 @@ class Classifiers(ProjectKind):
         return check_with_record(self.results, load, what_if, is_brief=is_brief)
 
     def find_plan(self, load: Load, what_if: WhatIf) -> Plan:
-        return self.results.stages.plans.plan(load=load, what_if=what_if)
+        from coe.deploy.services.project import ClassifierProject
+
+        return ClassifierProject.plan(self.results, load=load, what_if=what_if)
 
     def cost_report(self) -> Report:
         from coe.deploy.services.bills import report
@@ -326,6 +350,17 @@ class Classifiers(ProjectKind):
         from coe.deploy.services.charges import charges_of
 
         return charges_of(self.results, export, period)
+
+
+def _write_plot(plan: Plan, path: Path | None) -> list[str]:
+    """Write the plot of a plan if a path is given, and return the note that says so."""
+    if path is None:
+        return []
+
+    from coe.placement.plan_plot import plan_plot
+
+    files.write_text(path, plan_plot(plan))
+    return [f"wrote {path}: a plot of the plan"]
 
 
 def _next_step(check: Check, project: ClassifierProject) -> str:

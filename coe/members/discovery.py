@@ -16,6 +16,7 @@ from coe.members.packaged.copies import COPIES
 from coe.members.packaged.mlflow_models import is_mlflow_folder
 
 MAX_DEPTH = 3
+UNKNOWN_BUILDER = "MODULE:FUNCTION"
 SKIPPED = {"__pycache__", "__MACOSX", "node_modules", "site-packages", "mlruns", "mlartifacts", "code", COPIES}
 
 
@@ -35,6 +36,7 @@ def models_in(folder: Path, base_dir: Path) -> dict[Path, dict[str, Any]]:
     """The file or folder of each model -> its short form, with paths relative to `base_dir`.
 
     A bare classifier gets the transformer and the label encoder beside it as pieces, where there is only one of each.
+    The only sentence encoder is joined with its head instead.
     """
     forms: dict[Path, dict[str, Any]] = {}
     roles: dict[Path, str] = {}
@@ -50,6 +52,39 @@ def models_in(folder: Path, base_dir: Path) -> dict[Path, dict[str, Any]]:
         if len(pieces) > 1:
             kind = "sklearn" if all(piece.suffix == ".skops" for piece in pieces) else "joblib"
             forms[path] = {kind: [piece.relative_to(base_dir).as_posix() for piece in pieces]}
+
+    _join_heads(forms, [path for path, role in roles.items() if role == "classifier" and path.suffix == ".skops"])
+    return forms
+
+
+def _join_heads(forms: dict[Path, dict[str, Any]], classifiers: list[Path]) -> None:
+    """Replace the sentence encoders, which classify nothing, by an entry for each classifier that is their head."""
+    encoders = {path: forms.pop(path) for path in list(forms) if _is_sentence_encoder(path)}
+    heads = [path for path in classifiers if "head" in path.stem.lower() and isinstance(forms[path]["sklearn"], str)]
+
+    for head in heads:
+        named = [path for path in encoders if path.name.lower() in head.as_posix().lower()] or list(encoders)
+        if len(named) == 1:
+            forms[head] = {"embeddings": encoders[named[0]]["transformers"], "head": forms[head]["sklearn"]}
+
+
+def _is_sentence_encoder(path: Path) -> bool:
+    return (path / "modules.json").is_file() and b"Classification" not in _start(path / "config.json", 2**20)
+
+
+def torch_weights_in(folder: Path) -> dict[Path, dict[str, Any]]:
+    """Return a short form for each file of bare weights. Its module is a top-level function of the file's name.
+
+    Without such a function, the form has a placeholder.
+    """
+    sources = {path.stem: _start(path, 2**20) for path in sorted(folder.glob("*.py"))}
+
+    forms = {}
+    for path in entries(folder):
+        if path.suffix.lower() in (".safetensors", ".pt", ".pth") and path.is_file() and not is_whole_module(path):
+            definition = re.compile(rb"^def %b\(" % re.escape(path.stem.encode()), re.MULTILINE)
+            builder = next((f"{name}:{path.stem}" for name, text in sources.items() if definition.search(text)), None)
+            forms[path] = {"torch": builder or UNKNOWN_BUILDER, "weights": path.relative_to(folder).as_posix()}
     return forms
 
 

@@ -43,7 +43,7 @@ Explanations:
     placement_options   the price of each model on each GPU type
     owned_fleet         the free GPUs and the highest load of servers that are paid for anyway
     trade_offs          the rent and the accuracy of a few other cascades
-    what_if, diff       changes to the inputs, and the differences between two plans
+    assumptions, diff   slower GPUs or more escalations, and the differences between two plans
     plot_candidates     the cascades in a plan's plot of cost and accuracy
 
 All functions are pure. Their effort is limited by counts, so every machine gets the same plan.

@@ -28,6 +28,7 @@ from coe.placement.simulator import compiled_engine, verify
 from coe.placement.simulator.arrivals import stream
 from coe.placement.simulator.compiled_run import service_jitter
 from coe.placement.simulator.figures import placements_of
+from coe.placement.simulator.memo import SIMULATIONS
 from coe.placement.simulator.network import Z99, Network, QueryLoad, as_called, items_of, network_of, profile_of
 from coe.placement.simulator.pooling import MAX_QUERIES, MAX_RUNS, pooled_latency_s
 from coe.placement.solver.candidates import Acceptance, PlacedCandidate, PlanningInputs
@@ -145,7 +146,7 @@ class Judge:
             self.lowest_miss_s = min(self.lowest_miss_s or math.inf, verdict.worst_s)
             return None
 
-        backlog_s = _backlog_s(self._network(plan), self._load(plan, _FIRST_SEED)) if slowdowns else ()
+        backlog_s = self._backlog_s(plan) if slowdowns else ()
         return Acceptance(max(short_s, verdict.worst_s), backlog_s, str(verdict))
 
     def latency_s(self, plan: Plan, slowdowns: Slowdowns, screened_s: float | None = None) -> float:
@@ -175,25 +176,35 @@ class Judge:
             done_s = compiled_engine.run_totals(slow, load, service_jitter(slow, seed)).done_s
             return (done_s - load.arrival_s)[int(verify.WARM_UP * len(done_s)) :]
 
-        return pooled_latency_s(map(run, count(_FIRST_SEED, 2)), plan.workload)
+        kind = ("short", self._query_count(plan), float(factors.max()))
+        key = verify.simulation_key(kind, slow, self._routing(plan), self._inputs.sample, plan.workload)
+        return SIMULATIONS.get(key, lambda: (pooled_latency_s(map(run, count(_FIRST_SEED, 2)), plan.workload),))[0]
+
+    def _backlog_s(self, plan: Plan) -> tuple[float, ...]:
+        network = self._network(plan)
+        kind = ("backlog", self._query_count(plan))
+        key = verify.simulation_key(kind, network, self._routing(plan), self._inputs.sample, plan.workload)
+        return SIMULATIONS.get(key, lambda: _backlog_s(network, self._load(plan, _FIRST_SEED)))
 
     def _network(self, plan: Plan) -> Network:
         return network_of(plan, self._inputs.profiles, self._inputs.sample).at_fixed_shares()
 
-    def _load(self, plan: Plan, seed: int, slowdown: float = 1.0) -> QueryLoad:
-        sample = self._inputs.sample
+    def _routing(self, plan: Plan) -> Routing:
         tiers = plan.cascade.tiers
         if tiers not in self._routings:
-            self._routings[tiers] = route(plan.cascade, sample)
-        routing = as_called(plan, self._routings[tiers])
+            self._routings[tiers] = route(plan.cascade, self._inputs.sample)
+        return as_called(plan, self._routings[tiers])
 
-        # Similar plans get the same queries, so that chance does not decide between them.
-        rate_per_s = plan.workload.rate_per_s
+    @staticmethod
+    def _query_count(plan: Plan) -> int:
+        """Return the length of a short run. Similar plans get the same queries, so chance does not rank them."""
         duration_s = min(verify.MIN_S, _MIN_BATCHES * max(placement.full_s for placement in plan.placements))
-        doublings = math.ceil(math.log2(max(1.0, duration_s * rate_per_s / verify.QUERIES)))
+        doublings = math.ceil(math.log2(max(1.0, duration_s * plan.workload.rate_per_s / verify.QUERIES)))
+        return min(MAX_QUERIES, verify.QUERIES << doublings)
 
-        arrivals, items = self._queries(min(MAX_QUERIES, verify.QUERIES * 2**doublings), seed)
-        return QueryLoad(arrivals * (slowdown / rate_per_s), items, routing)
+    def _load(self, plan: Plan, seed: int, slowdown: float = 1.0) -> QueryLoad:
+        arrivals, items = self._queries(self._query_count(plan), seed)
+        return QueryLoad(arrivals * (slowdown / plan.workload.rate_per_s), items, self._routing(plan))
 
 
 def _draw_queries(sample: PredictionTable, queries: int, seed: int) -> tuple[FloatArray, IntArray]:

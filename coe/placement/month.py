@@ -207,7 +207,8 @@ def _with_explanations(best: Option, peak_plan: Plan, options: Sequence[Option])
     if plan.cascade.tiers == peak_plan.cascade.tiers and plan.nodes == peak_plan.nodes:
         changes["rejected"] += tuple(f"At the peak, {text}" for text in peak_plan.rejected)
     if plan.cascade.members == peak_plan.cascade.members:
-        changes["saving_steps"] = peak_plan.saving_steps
+        is_moved = plan.node_counts.keys() != peak_plan.node_counts.keys()  # that step would name the wrong types
+        changes["saving_steps"] = tuple(s for s in peak_plan.saving_steps if not (is_moved and s.source == "placement"))
     return plan.model_copy(update=changes)
 
 

@@ -45,6 +45,7 @@ class PlanRequest(PlanningInputs):
             nothing about the loss of a voter.
         may_add_router_nodes: Whether to rent an unlisted instance type if the listed ones have no room for the routers.
         extra_routers: When a fleet may get further routers, for smaller batches or shorter queues.
+        unwidened_utilization: The target utilization before it was raised for pinned replicas, if it was.
         account: The quotas and own prices for unlisted types. The listed ones carry theirs.
         effort: How thoroughly fleets are searched and tested.
         work: The budget for advice, which all requests that derive from this one share.
@@ -70,6 +71,7 @@ class PlanRequest(PlanningInputs):
     certify_without: Callable[[Cascade, Collection[str]], Cascade | None] | None = field(default=None, compare=False)
     may_add_router_nodes: bool = False
     extra_routers: Literal["if cheaper", "if needed", "never"] = "if cheaper"
+    unwidened_utilization: float | None = None
     account: Account = field(default_factory=Account)
 
     effort: Effort = Effort.FULL
@@ -132,6 +134,9 @@ class PlanRequest(PlanningInputs):
     def for_single_models(self, *models: str) -> PlanRequest:
         """Return the request for any one of these models. Pins and limits on time or routers apply only to the plan."""
         request = self.for_cascades(*map(single_model_cascade, models))
+        request = request.with_workload(
+            target_utilisation=self.unwidened_utilization or self.workload.target_utilisation
+        )
         return replace(request, pins=(), remaining=None, extra_routers="if cheaper")
 
     def as_run_today(self) -> PlanRequest:

@@ -4,6 +4,7 @@ from __future__ import annotations
 
 import math
 from collections.abc import Iterator
+from dataclasses import replace
 
 from coe.cascade.answer_profile import answer_profile
 from coe.cascade.class_probabilities import scales_for_workload
@@ -130,7 +131,8 @@ def _peak_fleet(request: PlanRequest) -> tuple[PlanRequest, PlacedCandidate, Fle
 
 def _widened_fleets(request: PlanRequest) -> Iterator[tuple[PlanRequest, FleetResult]]:
     """Yield the request and its wider forms in order of preference, each with its cheapest fleet."""
-    requests = [request, *(request.with_workload(target_utilisation=target) for target in _pinned_targets(request))]
+    pinned = replace(request, unwidened_utilization=request.workload.target_utilisation)
+    requests = [request, *(pinned.with_workload(target_utilisation=target) for target in _pinned_targets(request))]
 
     for widened in requests:
         yield widened, cheapest_fleet(widened, frees_gpus=True)

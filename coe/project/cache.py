@@ -67,6 +67,11 @@ class ProjectCache:
         return (self._service_folder if is_per_service(name) else self.folder) / name
 
     @property
+    def lasting(self) -> ProjectCache:
+        """The cache that outlasts the command. That is this one, except in a what-if."""
+        return self
+
+    @property
     def _service_folder(self) -> Path:
         return self.folder if self.service is None else self.folder / self.service.subfolder
 

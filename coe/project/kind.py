@@ -10,10 +10,10 @@ from __future__ import annotations
 import json
 from abc import ABC, abstractmethod
 from collections.abc import Callable, Iterable, Mapping, Sequence
-from dataclasses import dataclass, field
+from dataclasses import dataclass
 from datetime import UTC, datetime
 from pathlib import Path
-from typing import TYPE_CHECKING, Literal
+from typing import TYPE_CHECKING, Any, Literal
 
 from coe.errors import CoeError, InvalidInput, Problem
 from coe.project.folder import Notify, ProjectFolder
@@ -28,8 +28,8 @@ if TYPE_CHECKING:
 Load = str | float | None
 """A load that overrides the planned one, such as ``"400/s"``."""
 
-WhatIf = Mapping[str, str | float] | None
-"""Prices and requirements that override the project's, such as ``{"p99": "100 ms"}``."""
+WhatIf = Mapping[str, Any] | None
+"""Changes to `coe.yaml` that are only priced, such as ``{"p99": "100 ms"}``."""
 
 Switch = Literal["rollback", "resume"]
 """A request to deploy and pin the previous release, or to end that pin."""
@@ -55,7 +55,7 @@ class Output:
 class PlanOptions:
     """The options of `coe plan`."""
 
-    what_if: Mapping[str, str] = field(default_factory=dict)
+    what_ifs: Sequence[Mapping[str, str]] = ()
     against: Path | None = None
     max_increase: float | None = None
     """The fraction by which the cost per query may exceed that of the plan `against`."""
@@ -69,6 +69,8 @@ class PlanOptions:
     """Explain the plan in full, instead of on one screen."""
     trial: str | None = None
     """An instance type of which `measure` rents one node, and for which `write` adds a node group."""
+    html: Path | None = None
+    """The file for a page that compares the `what_ifs`."""
 
 
 @dataclass(frozen=True)

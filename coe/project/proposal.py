@@ -17,7 +17,7 @@ from coe.io.data.label_column import words
 from coe.io.data.table_files import is_table, read_table
 from coe.io.data.table_formats import FORMATS, ending_of
 from coe.io.data.time_order import holds_dates, row_times, sorted_time_column, splits_by_time, time_blocks
-from coe.members.discovery import entries, models_in
+from coe.members.discovery import UNKNOWN_BUILDER, entries, models_in, torch_weights_in
 from coe.project.hub_proposal import propose_hub_model
 from coe.project.moderation_proposal import propose_moderation
 from coe.project.text_proposal import TextTable, head_labels, is_multi_label_head, text_table
@@ -50,7 +50,7 @@ def proposal(folder: Path) -> str | None:
     if not folder.is_dir():
         return None
 
-    models = models_in(folder, folder)
+    models = models_in(folder, folder) or torch_weights_in(folder)
     models = {path: form for path, form in models.items() if path != folder and folder / STUDENTS not in path.parents}
     kinds = {kind for form in models.values() for kind in form}
     tables = list(_tables(folder, models)) if models else []
@@ -172,6 +172,8 @@ def _model_lines(models: Mapping[Path, Mapping[str, Any]]) -> list[str]:
         kind, value = next(iter(form.items()))
         is_plain = isinstance(value, str) and _PLAIN_KINDS.get(path.suffix) == kind
         note = "  # may run code when loaded: keep it only if you trust it" if kind in ("joblib", "torch") else ""
+        if value == UNKNOWN_BUILDER:
+            note = "  # name the function that builds this network"
         lines += [
             "  # pipeline steps: transformer, classifier, label encoder; remove any that it was not trained with"
         ] * (isinstance(value, list))

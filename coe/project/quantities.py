@@ -7,11 +7,9 @@ from __future__ import annotations
 
 import math
 import re
-from collections.abc import Callable, Mapping
 from contextlib import suppress
 
-from coe.errors import InvalidInput, Problem
-from coe.types.workloads import LATENCIES, Budget
+from coe.types.workloads import Budget
 
 MAX_WITHOUT_UNIT_S = 10
 
@@ -93,17 +91,6 @@ def increase(value: object) -> float:
     if math.isnan(part):
         raise ValueError("must be a percentage such as 0% or 10%")
     return part
-
-
-def in_numbers(what_if: Mapping[str, str | float]) -> dict[str, str | float]:
-    """Changes with loads per second and latencies in seconds, whatever their units."""
-    read: dict[str, Callable[[object], str | float]] = {"load": per_second, "target_utilization": share}
-    read |= dict.fromkeys(LATENCIES, seconds)
-    read["budget"] = lambda value: Budget.model_validate(usd_per_period(value)).model_dump_json()
-    try:
-        return {key: read[key](value) if key in read else value for key, value in what_if.items()}
-    except ValueError as error:
-        raise InvalidInput(Problem("what-if", str(error), ", ".join(map(str, what_if.values())))) from None
 
 
 def _percent(value: object) -> float:

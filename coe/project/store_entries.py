@@ -244,6 +244,7 @@ ENTRIES = (
         "Checks of the models",
         is_drafted=True,
     ),
+    StoreEntry(("simulations.json",), "cache", "The results of the planner's simulations"),
     StoreEntry(("outputs/",), "cache", "The outputs of slow models, by row"),
     StoreEntry(
         ("package/", ".gitignore"),

@@ -116,6 +116,7 @@ WarningCode = Literal[
     "cold_start_rejects",
     "cold_start_skips_audits",
     # The service.
+    "upload_too_large",
     "cluster_unreachable",
     "ledger_store_unreachable",
     "ledger_unreadable",
@@ -126,6 +127,7 @@ WarningCode = Literal[
     "from_earlier_release",
 ]
 TipCode = Literal[
+    "cheaper_option",
     "cheaper_instance_types",
     "autoscaling",
     "float16",

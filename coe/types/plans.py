@@ -2,6 +2,7 @@
 
 from __future__ import annotations
 
+import math
 from collections.abc import Callable, Mapping, Sequence
 from functools import partial
 from typing import TYPE_CHECKING, Any
@@ -256,10 +257,32 @@ def _bill(lines: Sequence[CostLine]) -> str:
     )
 
 
+def nodes_for_routers(plan: Plan) -> int:
+    """The shared GPU nodes that are rented only because the routers need their vCPUs."""
+    router = plan.router
+    offer = plan.offer(router.node_type)
+    rented = plan.node_counts.get(router.node_type, 0)
+    if not (router.shares_node and offer.accelerators_per_node) or router.nodes < rented:
+        return 0
+
+    on_type = [p for p in plan.placements if p.node_type == router.node_type and p.api is None]
+    if any(placement.on_vcpus for placement in on_type):
+        return 0
+
+    busy_gpus = sum(p.replicas * p.share * min(1.0, p.utilisation / plan.workload.target_utilisation) for p in on_type)
+    for_models = math.ceil(busy_gpus / offer.accelerators_per_node - 1e-9) + int(plan.workload.survive_node_loss)
+    return max(0, rented - max(1, for_models))
+
+
+def router_node_share(plan: Plan) -> float:
+    """The part of a node's price that each router is billed."""
+    own_share = plan.router.node_share(plan.offer(plan.router.node_type))
+    return own_share or nodes_for_routers(plan) / plan.router.replicas
+
+
 def router_usd_per_hour(plan: Plan) -> float:
     """The routers' part of the rent at the peak."""
-    offer = plan.offer(plan.router.node_type)
-    return plan.router.replicas * plan.router.node_share(offer) * offer.usd_per_hour
+    return plan.router.replicas * router_node_share(plan) * plan.offer(plan.router.node_type).usd_per_hour
 
 
 def _idle(plan: Plan) -> str:

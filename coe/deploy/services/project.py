@@ -12,7 +12,7 @@ from coe.io.data.dataset import DataSet
 from coe.io.storage import files
 from coe.project.check.placement_choice import store_call_prices
 from coe.project.check.result import Check
-from coe.project.check.verdict import check_project
+from coe.project.check.verdict import check_project, check_variant
 from coe.project.file import ProjectFile
 from coe.project.folder import ProjectFolder
 from coe.project.keys.clients import client_settings
@@ -21,6 +21,7 @@ from coe.project.kind import Load, WhatIf
 from coe.project.project_data import ProjectData
 from coe.project.reading import lock_reader
 from coe.project.stages.pipeline import Stages
+from coe.project.what_if.variant import variant_of
 from coe.router.audits import with_alert_threshold
 from coe.types import Audits, Cascade, Front, IntArray, Plan, Pool, Prices, Profiles, Workload
 from coe.types.clients import ClientSettings
@@ -128,9 +129,14 @@ class ClassifierProject(ProjectFolder):
 
     def plan(self, *, load: Load = None, what_if: WhatIf = None) -> Plan:
         """Return the cheapest plan; see `coe.Project.plan`."""
-        if load is not None or what_if:
-            return self.stages.plans.plan(load=load, what_if=what_if)
-        return self.certified_plan()
+        if not what_if:
+            return self.certified_plan() if load is None else self.stages.plans.plan(load=load)
+
+        with variant_of(self, self.stages, what_if) as variant:
+            if variant.failure is not None:
+                raise variant.failure
+            plans = replace(variant.stages.plans, region=self.stages.plans.region)
+            return plans.plan_for(plans.request(variant.cascades, load))
 
     def certified_plan(self, *, is_brief: bool = False) -> Plan:
         """Return the plan to deploy, and record it for deployments that lack the data."""
@@ -148,11 +154,14 @@ class ClassifierProject(ProjectFolder):
 
         With `is_brief`, the result lacks the advice that `str()` does not show.
         """
-        check = check_project(self, self.stages, load, what_if, is_brief=is_brief)
+        if what_if:
+            with variant_of(self, self.stages, what_if) as variant:
+                return check_variant(variant, load, is_brief=is_brief)
 
+        check = check_project(self, self.stages, load, is_brief=is_brief)
         if check.refusal:
             self._forget_plan()
-        elif load is None and not what_if:
+        elif load is None:
             self._record_plan(self.stages.plans.plan(is_brief=is_brief))
         return check
 

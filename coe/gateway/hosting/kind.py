@@ -50,9 +50,11 @@ class SelfHosted(Gateway):
         return self._forecast({**changes, **(what_if or {})})
 
     def plan(self, options: PlanOptions, notify: Notify) -> Output:
-        from coe.placement.servers.report import difference_text, plan_text
+        from coe.placement.servers.report import plan_text
 
-        refuse_options(svg=options.svg, regions=options.regions, yaml=options.as_yaml, trial=options.trial)
+        refuse_options(
+            svg=options.svg, regions=options.regions, yaml=options.as_yaml, trial=options.trial, html=options.html
+        )
         self._need_promise()
         if options.measure is not None:
             from coe.gateway.hosting.measuring import measure_servers
@@ -60,19 +62,31 @@ class SelfHosted(Gateway):
             measure_servers(self.project, options.measure, notify)
         if options.write is not None:
             return Output(notes=[*self.write_cluster_files(options.write), written_files_note(options.write)])
-        forecast = self._forecast(options.what_if)
+        if options.what_ifs:
+            return self._compare(options)
+
+        forecast = self._forecast()
         if options.as_json:
             return Output(verbatim=forecast.model_dump_json(indent=1))
-        if options.what_if:
-            names = "now", ", ".join(map("=".join, options.what_if.items()))
-            try:
-                return Output(difference_text(self._forecast(), forecast, names))
-            except Infeasible:  # the change is what makes a plan possible
-                return Output(plan_text(forecast))
         if options.against is not None:
             return _difference(options.against, forecast, options.max_increase)
         is_timed = all(each.origin in ("measured", "imported") for each in forecast.now.plan.placements)
         return Output(plan_text(forecast), notes=[f"\nnext: {Command('up') if is_timed else self._measure_command()}"])
+
+    def _compare(self, options: PlanOptions) -> Output:
+        """Show each what-if beside the project. As JSON, there is one forecast for each."""
+        from coe.placement.servers.report import difference_text, plan_text
+        from coe.project.what_if.edits import describe
+
+        forecasts = {describe(changes): self._forecast(changes) for changes in options.what_ifs}
+        if options.as_json:
+            return Output(verbatim="\n".join(forecast.model_dump_json(indent=1) for forecast in forecasts.values()))
+
+        try:
+            now = self._forecast()
+        except Infeasible:  # a change is what makes a plan possible
+            return Output("\n\n".join(map(plan_text, forecasts.values())))
+        return Output("\n\n".join(difference_text(now, each, ("now", name)) for name, each in forecasts.items()))
 
     def write_cluster_files(self, folder: Path) -> tuple[str, ...]:
         """Write the files that start the plan's machines, and return notes for the reader."""

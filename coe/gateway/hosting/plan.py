@@ -12,21 +12,19 @@ from coe.errors import InvalidInput, Problem
 from coe.gateway.hosting.traffic import expected_traffic
 from coe.gateway.project.config import STATE, gateway_config
 from coe.gateway.project.served_entries import served_model
-from coe.io.storage import files
 from coe.placement.servers.model_files import size_of
 from coe.placement.servers.options import OwnModel, ServerOption, contradictions, options_of
 from coe.placement.servers.placement import bins
 from coe.placement.servers.queueing import Lengths
 from coe.placement.servers.routes import ServedRoutes
-from coe.placement.what_if import apply_changes
 from coe.project.file import FILE
 from coe.project.folder import ProjectFolder, announce
+from coe.project.kind import WhatIf
 from coe.project.load.curve import project_load
 from coe.project.offers import gateway_offers, local_offer
 from coe.project.promise import Promise
-from coe.project.quantities import in_numbers
 from coe.project.server_speeds import command_of, imported_servers, measured_servers
-from coe.project.traffic import Traffic
+from coe.project.what_if.edits import edited, naming_what_if
 from coe.types import BEST, Offer, Prices
 from coe.types.servers import (
     RentedMachines,
@@ -68,18 +66,18 @@ def server_plan(
     return plan.model_copy(update={"name": name})
 
 
-def served_routes(project: ProjectFolder, what_if: Mapping[str, str | float] | None = None) -> ServedRoutes:
-    """All that the planner needs. Without a promise no speed matters, and every model gets its stated replicas.
+def served_routes(project: ProjectFolder, what_if: WhatIf = None) -> ServedRoutes:
+    """All that the planner needs. Without a promise no speed matters, and every model gets its stated replicas."""
+    if what_if:
+        with naming_what_if(what_if):
+            variant, _ = edited(project, what_if, lambda: _prices(project).offers)
+            return served_routes(variant)
 
-    what_if: other prices, quotas and promises, as for classifiers, and keys of `traffic`.
-    """
-    config, file, changes = gateway_config(project), project.file, dict(what_if or {})
-    of_traffic = {key: _plain(changes.pop(key)) for key in Traffic.model_fields if key in changes}
-    stated = files.validated("what if", of_traffic, Traffic)
-    stated = file.traffic.model_copy(update={key: getattr(stated, key) for key in of_traffic})
+    config, file = gateway_config(project), project.file
+    stated = file.traffic
     traffic = expected_traffic(stated, config.read_routes(), config.models, project.folder, project.cache.path(STATE))
     is_here = machines.is_here(file.machines)
-    prices = Prices(offers=(this_machine(project),)) if is_here else gateway_offers(file, FILE)
+    prices = _prices(project)
     promise = file.promise or Promise(load=1, p99=1)
     peak_per_s = promise.load
     if peak_per_s is None:
@@ -88,7 +86,7 @@ def served_routes(project: ProjectFolder, what_if: Mapping[str, str | float] | N
         for warning in load.warnings:
             announce(project, warning)
 
-    prices, workload = apply_changes(in_numbers(changes), prices, promise.workload(BEST, peak_per_s=peak_per_s))
+    workload = promise.workload(BEST, peak_per_s=peak_per_s)
     options = _options(project, prices.offers, traffic.lengths)
     if is_here:
         options = _sharing_the_processor(options)
@@ -110,11 +108,9 @@ def served_routes(project: ProjectFolder, what_if: Mapping[str, str | float] | N
     )
 
 
-def _plain(value: str | float) -> str | float:
-    """A value of a command line as YAML would read it."""
-    if isinstance(value, str) and re.fullmatch(r"[0-9]+(\.[0-9]+)?", value):
-        return float(value) if "." in value else int(value)
-    return value
+def _prices(project: ProjectFolder) -> Prices:
+    is_here = machines.is_here(project.file.machines)
+    return Prices(offers=(this_machine(project),)) if is_here else gateway_offers(project.file, FILE)
 
 
 def _options(project: ProjectFolder, offers: tuple[Offer, ...], lengths: Mapping[str, Lengths]) -> list[ServerOption]:

@@ -8,7 +8,7 @@ from coe.cascade.evaluate import route
 from coe.placement.simulator import verify
 from coe.placement.simulator.arrivals import poisson, stream
 from coe.placement.simulator.compiled_run import run_compiled
-from coe.placement.simulator.memo import Memo
+from coe.placement.simulator.memo import SIMULATIONS
 from coe.placement.simulator.network import as_called, network_of
 from coe.types import FloatArray, Plan, Profiles
 from coe.types.fingerprints import fingerprint_of
@@ -17,16 +17,19 @@ from coe.types.tables import PredictionTable
 UTILIZATIONS = (0.1, 0.3, 0.45, 0.6, 0.7, 0.8, 0.85, 0.9, 0.95, 0.99)
 _MAX_QUERIES = 300_000
 
-_simulated_fleets: Memo[FloatArray] = Memo(max_results=256)
-"""A layout is simulated when its target is chosen, and again when it is evaluated. Its small fleets are the same."""
-
 
 def late_by_utilization(fleet: Plan, capacity_per_s: float, profiles: Profiles, sample: PredictionTable) -> FloatArray:
     """Return a fleet's share of late queries at each of `UTILIZATIONS`."""
+    network = network_of(fleet, profiles, sample)
     routing = as_called(fleet, route(fleet.cascade, sample))
-    queries = (routing, sample.prevalence, sample.weights)
-    key = fingerprint_of((network_of(fleet, profiles, sample), queries, capacity_per_s, fleet.workload.latency_s))
-    return _simulated_fleets.get(key, lambda: _simulate_utilizations(fleet, capacity_per_s, profiles, sample))
+    key = fingerprint_of(
+        ("late", network, routing, sample.prevalence, sample.weights, capacity_per_s, fleet.workload.latency_s)
+    )
+
+    def simulate() -> tuple[float, ...]:
+        return tuple(_simulate_utilizations(fleet, capacity_per_s, profiles, sample).tolist())
+
+    return np.array(SIMULATIONS.get(key, simulate))
 
 
 def _simulate_utilizations(

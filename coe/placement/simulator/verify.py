@@ -9,13 +9,14 @@ from itertools import count
 
 import numpy as np
 
+from coe.cascade.evaluate import Routing, route
 from coe.cascade.rules import is_built_in
 from coe.placement.simulator.arrivals import poisson, stream
 from coe.placement.simulator.compiled_engine import run_totals
 from coe.placement.simulator.compiled_run import service_jitter
 from coe.placement.simulator.figures import Simulated
-from coe.placement.simulator.memo import Memo
-from coe.placement.simulator.network import items_of, load_of, network_of
+from coe.placement.simulator.memo import SIMULATIONS, Memo
+from coe.placement.simulator.network import Network, QueryLoad, as_called, items_of, network_of
 from coe.placement.simulator.pooling import MAX_QUERIES, pooled_latency_s
 from coe.placement.simulator.router_run import run_routers
 from coe.types import MISSING_VOTE, FloatArray, Plan, Profiles, Workload
@@ -72,12 +73,13 @@ def judged(plan: Plan, profiles: Profiles, sample: PredictionTable) -> Verdict:
 
     workload = plan.workload
     network = network_of(plan, profiles, sample)
+    routing = as_called(plan, route(plan.cascade, sample))
     duration_s = min(max(MIN_S, QUERIES / workload.rate_per_s), MAX_QUERIES / workload.rate_per_s)
     utilizations = []
 
     def run(seed: int) -> FloatArray:
         arrival_s = poisson(stream(seed, "arrivals"), workload.rate_per_s, duration_s)
-        load = load_of(plan, sample, arrival_s, items_of(sample, len(arrival_s), None, seed))
+        load = QueryLoad(arrival_s, items_of(sample, len(arrival_s), None, seed), routing)
         start_s = WARM_UP * duration_s
         totals = run_totals(network, load, service_jitter(network, seed), start_s)
         utilizations.append(totals.busy_s / network.replicas / (totals.done_s.max() - start_s))
@@ -85,9 +87,19 @@ def judged(plan: Plan, profiles: Profiles, sample: PredictionTable) -> Verdict:
         is_answered = load.routing.answer[load.item] != MISSING_VOTE
         return np.where(is_answered, totals.done_s - arrival_s, math.inf)[arrival_s >= start_s]
 
-    latency_s = pooled_latency_s(map(run, count(0, 2)), workload)
-    busiest = float(np.mean(utilizations, axis=0).max())
+    def simulate() -> tuple[float, ...]:
+        return pooled_latency_s(map(run, count(0, 2)), workload), float(np.mean(utilizations, axis=0).max())
+
+    latency_s, busiest = SIMULATIONS.get(simulation_key("full", network, routing, sample, workload), simulate)
     return Verdict(latency_s <= workload.latency_s, latency_s, workload.latency_s, busiest, is_pooled=True)
+
+
+def simulation_key(
+    kind: object, network: Network, routing: Routing, sample: PredictionTable, workload: Workload
+) -> str:
+    """Return the fingerprint of a kind of simulation at a workload's rate, against its SLO."""
+    slo = (workload.rate_per_s, workload.latency_s, workload.latency_quantile)
+    return fingerprint_of((kind, network, routing, bool(sample.prevalence), sample.weights, slo))
 
 
 def _routed_verdict(plan: Plan, profiles: Profiles, sample: PredictionTable) -> Verdict:

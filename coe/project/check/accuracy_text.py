@@ -22,19 +22,22 @@ def is_reference_alone(plan: Plan) -> bool:
     return plan.cascade.members == (plan.workload.reference,) and not _bounds_error(plan)
 
 
-def why_reference_alone(plan: Plan, *, is_written: bool, has_cascade: bool) -> str:
+def why_reference_alone(plan: Plan, *, is_written: bool, has_cascade: bool, is_on_cheapest_node: bool) -> str:
     """Explain why a plan is only the reference model.
 
     Args:
         plan: The plan.
         is_written: Whether `coe.yaml` prescribes it.
         has_cascade: Whether a cascade was certified too.
+        is_on_cheapest_node: Whether one node of the cheapest type carries it.
     """
     comparison = plan.cascade.compared
     if is_written or comparison is None:
         return guarantee_text(plan)
     if not has_cascade:
-        return f"{plan.workload.reference} answers all queries: {comparison.why_alone}"
+        is_futile = is_on_cheapest_node and not plan.workload.seeks_accuracy
+        futile = " But at this load, a cascade would save nothing, since one node is enough." if is_futile else ""
+        return f"{plan.workload.reference} answers all queries: {comparison.why_alone}{futile}"
 
     reason = "is not cheaper at this load"
     if plan.workload.budget is not None:

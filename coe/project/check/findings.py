@@ -56,6 +56,7 @@ class CheckFindings:
         owned_fleet: The free GPUs and the highest load, if the plan runs on owned or reserved GPU servers.
         log_status: Whether the reference model was compared with its logged answers, in words; empty without a log.
         recall_losses: The rare classes of which the plan finds materially less than the user's model does.
+        is_on_cheapest_node: Whether the plan rents only one node of the cheapest type.
     """
 
     name: str
@@ -81,6 +82,7 @@ class CheckFindings:
     owned_fleet: OwnedFleet | None = None
     log_status: str = ""
     recall_losses: tuple[RecallLoss, ...] = ()
+    is_on_cheapest_node: bool = False
 
     @property
     def is_choice_open(self) -> bool:

@@ -2,6 +2,7 @@
 
 from __future__ import annotations
 
+import math
 from collections.abc import Iterator, Mapping
 from contextlib import suppress
 from dataclasses import replace
@@ -20,6 +21,7 @@ from coe.members.devices.fitness import GpuFitness
 from coe.members.profiling.estimate import profiles_on
 from coe.placement.request import PlanRequest
 from coe.placement.schedule import schedule
+from coe.project.check import cheaper_options
 from coe.serving.cluster.gpu_packages import build_warnings
 from coe.types import Member, Plan, Pool, Profiles
 from coe.types.notes import Note
@@ -146,16 +148,16 @@ def uncounted_operators(plan: Plan, times: Mapping[str, CoreTimes]) -> Iterator[
             )
 
 
-def float16_saving(
+def float16_notes(
     plan: Plan, times: Mapping[str, CoreTimes], request: PlanRequest, *, is_explicit: bool = False
-) -> Note | None:
-    """Describe the estimated saving if the plan's networks on GPUs ran in float16. None if it is negligible.
+) -> Iterator[Note]:
+    """Yield the estimated saving if the plan's networks on GPUs ran in float16, or the reference model alone did.
 
     With `is_explicit`, `coe.yaml` has a `cascade`, in which a new variant must be named to be used.
     """
     candidates = _float16_candidates(plan, times, request.pool)
     if not candidates:
-        return None
+        return
 
     other_profiles = [profile for profile in request.profiles.profiles if profile.member not in candidates]
 
@@ -177,27 +179,41 @@ def float16_saving(
         scale = float32_usd / estimated_usd if estimated_usd else 0.0
         float16_usd = scale * usd_per_month(same_cascade, "float16")
     except (Infeasible, InvalidInput):
-        return None
-    if float16_usd >= (1 - MIN_SAVING) * float32_usd:
-        return None
+        return
 
     # The reference model gains from float16 too, and may then beat the cascade.
     reference = plan.workload.reference
-    rival = ""
+    alone_usd = math.inf
     if reference in candidates and plan.cascade.members != (reference,):
         with suppress(Infeasible, InvalidInput):
             alone_usd = scale * usd_per_month(request.for_single_models(reference), "float16")
-            if alone_usd <= float16_usd:
-                rival = f" But {reference} alone in float16 would cost only {dollars(alone_usd)} a month."
+
+    if alone_usd <= (1 - cheaper_options.MIN_SAVING) * float32_usd:
+        yield _alone_in_float16(reference, alone_usd, float32_usd)
+    if float16_usd >= (1 - MIN_SAVING) * float32_usd:
+        return
+
+    rival = ""
+    if alone_usd <= float16_usd:
+        rival = f" But {reference} alone in float16 would cost only {dollars(alone_usd)} a month."
 
     variants = ", ".join(f"{name}.float16" for name in candidates)
     selection = f", and name {variants} in `cascade`" if is_explicit else ""
-    return Note(
+    yield Note(
         "float16",
         f"In float16 this cascade would cost about {1 - float16_usd / float32_usd:.0%} less "
         f"(a further {dollars(float32_usd - float16_usd)} a month; estimated, not certified). "
         f"To certify it, add `precision: [float32, float16]` to {', '.join(candidates)}{selection}.{rival}",
         saved_usd=float32_usd - float16_usd,
+    )
+
+
+def _alone_in_float16(reference: str, usd: float, planned_usd: float) -> Note:
+    return Note(
+        "cheaper_option",
+        f"{reference} alone in float16 would cost about {dollars(usd)} (estimated, and not yet certified). To certify "
+        f"it, add `precision: [float32, float16]` to {reference}, and write `cascade: [{reference}.float16]`.",
+        saved_usd=planned_usd - usd,
     )
 
 

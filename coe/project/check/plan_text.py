@@ -4,7 +4,7 @@ from __future__ import annotations
 
 from coe.cost.formatting import seconds
 from coe.cost.money import SAME, dollars, monthly
-from coe.types import Offer, Plan
+from coe.types import Offer, Placement, Plan
 from coe.types.cascades import PassedOver
 
 
@@ -81,13 +81,11 @@ def _placement_changes(plan: Plan, cheapest: Plan) -> str:
 
     labels = dict.fromkeys(placement.label for placement in plan.placements)
     regrouped = [placement for placement in cheapest.placements if placement.label not in labels]
-    if regrouped:
-        changes = (f"{p.label} in {'shared' if p.shared else 'its own'} replicas" for p in regrouped)
-        return ", ".join(dict.fromkeys(changes))
+    kept = [label for label in labels if any(placement.label == label for placement in cheapest.placements)]
 
-    moves = []
+    moves = [_regrouping(placement, plan, cheapest) for placement in regrouped]
     reductions = []
-    for member in labels:
+    for member in kept:
         before = _devices_by_node_type(plan, member)
         after = _devices_by_node_type(cheapest, member)
         offers = [cheapest.device(p) for p in cheapest.placements if p.label == member and p.api is None]
@@ -104,7 +102,16 @@ def _placement_changes(plan: Plan, cheapest: Plan) -> str:
             after_text, before_text = (f"{n:g} {unit}{'s' if n > 1 else ''}" for n in (devices_after, devices_before))
             reductions.append(f"{member} on {after_text} instead of {before_text}")
 
-    return ", ".join(moves + reductions) or "different thresholds or batch sizes"
+    return ", ".join(dict.fromkeys(moves + reductions)) or "different thresholds or batch sizes"
+
+
+def _regrouping(placement: Placement, plan: Plan, cheapest: Plan) -> str:
+    """Describe a deployment of the cheapest plan whose models the other plan groups differently."""
+    node_types = {other.node_type for other in plan.placements if set(other.members) & set(placement.members)}
+    has_moved = placement.api is None and node_types != {placement.node_type}
+
+    place = f" on {_device_name(cheapest.device(placement), plan)}" if has_moved else ""
+    return f"{placement.label} in {'shared' if placement.shared else 'its own'} replicas{place}"
 
 
 def _devices_by_node_type(plan: Plan, member: str) -> dict[tuple[str, bool], float]:

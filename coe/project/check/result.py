@@ -13,7 +13,7 @@ from collections.abc import Iterator
 from dataclasses import asdict, dataclass
 from typing import Any
 
-from coe.cost.money import against_cheapest_single, monthly, usd_range
+from coe.cost.money import against_cheapest_single, dollars, monthly, usd_range
 from coe.cost.paid_capacity import idle_nodes
 from coe.cost.savings import saving_breakdown
 from coe.errors import Command
@@ -48,6 +48,7 @@ from coe.project.check.paid_notes import paid_capacity_line
 from coe.project.check.plan_details import fleet_lines, other_load_lines, source_lines
 from coe.project.check.plan_text import latency_line, node_list, passed_over, placement_comparison
 from coe.project.check.recall_text import agreement_lines, recall_lines, recall_warning, worst_recall_line
+from coe.types import Plan
 from coe.types.loads import LoadCurve
 from coe.types.notes import Note, NoteCode
 
@@ -284,9 +285,10 @@ class Check(CheckFindings):
     def _headline(self) -> list[str]:
         """Return the saving, with the recall that it costs."""
         return [
-            headline(self.owned_fleet, self.plan),
+            _uncertified_headline(self.plan) if self.refusal else headline(self.owned_fleet, self.plan),
             recall_warning(self.plan.workload, self.recall_losses),
             self.placement(),
+            *(note for note in self.notes if note.code == "cheaper_option"),
             paid_capacity_line(self.plan),
             *owned_fleet_lines(self.owned_fleet, self.plan),
         ]
@@ -296,7 +298,12 @@ class Check(CheckFindings):
         if self.refusal:
             return self.refusal
         if is_reference_alone(self.plan):
-            return why_reference_alone(self.plan, is_written=self.is_written, has_cascade=self.has_cascade)
+            return why_reference_alone(
+                self.plan,
+                is_written=self.is_written,
+                has_cascade=self.has_cascade,
+                is_on_cheapest_node=self.is_on_cheapest_node,
+            )
 
         certificate = self.refutation or guarantee_text(self.plan, self.found.group if self.found else "")
         return " ".join([certificate, *budget_sentences(self.plan)])
@@ -329,7 +336,7 @@ class Check(CheckFindings):
         if self.refusal or self.is_choice_open:
             return
 
-        tips = list(cost_tips(self))
+        tips = [tip for tip in cost_tips(self) if tip.code != "cheaper_option"]  # the first lines have those
         if any(warning.code in _AUTOSCALING_WARNINGS for warning in listed_warnings(self)):
             tips = [tip for tip in tips if tip.code != "autoscaling"]
 
@@ -377,6 +384,15 @@ class Check(CheckFindings):
             "accuracy": None if self.on_labels is None else self.on_labels.accuracy,
             "differs": 1 - stats.accuracy if certificate is None else certificate.loss_rate,
         }
+
+
+def _uncertified_headline(plan: Plan) -> str:
+    """State the cost of a plan that cannot be deployed, without calling the difference a saving."""
+    cost = monthly(plan)
+    baseline = ""
+    if cost.single_usd is not None and not cost.is_single:
+        baseline = f", against {dollars(cost.single_usd)} for {cost.single_in_words}"
+    return f"Not certified: {cost.what} would cost about {dollars(cost.usd)} a month{baseline}."
 
 
 def _join_paragraphs(*paragraphs: list[str]) -> str:

@@ -4,6 +4,7 @@ from __future__ import annotations
 
 import math
 from collections.abc import Collection, Iterator, Mapping
+from functools import partial
 
 from coe.cost.applications import baseline_application, describe_scaling, planned_applications
 from coe.cost.capacity import IN_FLIGHT_PER_REPLICA
@@ -19,7 +20,7 @@ from coe.project.check.gpu_notes import (
     build_notes,
     changed_decisions,
     fitness_notes,
-    float16_saving,
+    float16_notes,
     uncounted_operators,
     unmeasured_gpus,
 )
@@ -75,11 +76,7 @@ def _float16_notes(
     project: ProjectFolder, plan: Plan, times: Mapping[str, CoreTimes], request: PlanRequest
 ) -> list[Note]:
     is_explicit = bool(project.file.cascade)
-
-    def tips() -> list[Note]:
-        tip = float16_saving(plan, times, request, is_explicit=is_explicit)
-        return [] if tip is None else [tip]
-
+    tips = partial(float16_notes, plan, times, request, is_explicit=is_explicit)
     return stored_notes(project, "float16", request, tips, plan, times, is_explicit)
 
 

@@ -19,6 +19,7 @@ from coe.placement.schedule import schedule
 from coe.placement.solver.cpu_time import planned_cpu_time
 from coe.project.check.bottlenecks import bottleneck_notes, zone_warnings
 from coe.project.check.cheaper_model import CheaperModel
+from coe.project.check.cheaper_options import is_on_cheapest_node, searched_cascade_notes
 from coe.project.check.daily_peak import daily_peak_notes
 from coe.project.check.fleet_notes import fleet_notes, late_replica_notes, solver_notes, standby_notes
 from coe.project.check.gain_notes import gain_notes
@@ -35,11 +36,12 @@ from coe.project.check.result import Check, LabeledAccuracy
 from coe.project.check.scaling_notes import ceiling_line, ceiling_notes, cold_start_notes
 from coe.project.check.simpler_option import find_simpler_option
 from coe.project.check.timing_notes import timing_notes
+from coe.project.check.upload_notes import upload_notes
 from coe.project.folder import ProjectFolder
 from coe.project.keys.clients import check_moderation, client_notes
 from coe.project.keys.monitoring import audit_forecast, audits_of, monitoring_line
 from coe.project.keys.unused_keys import unused_key_notes
-from coe.project.kind import Load, WhatIf
+from coe.project.kind import Load
 from coe.project.offers import offer_warnings
 from coe.project.refutation import live_evidence
 from coe.project.stages import hub_models
@@ -47,13 +49,13 @@ from coe.project.stages.long_texts import certified_length_notes, window_limit_n
 from coe.project.stages.not_certified import NotCertified
 from coe.project.stages.pipeline import Stages
 from coe.project.stages.stored_advice import stored_advice, stored_notes
+from coe.project.what_if.variant import Variant
 from coe.types import Plan
 from coe.types.notes import Note, with_code
+from coe.types.plans import nodes_for_routers
 
 
-def check_project(
-    project: ProjectFolder, stages: Stages, load: Load, what_if: WhatIf, *, is_brief: bool = False
-) -> Check:
+def check_project(project: ProjectFolder, stages: Stages, load: Load, *, is_brief: bool = False) -> Check:
     """Plan a project and return the verdict. An explicit cascade that fails certification is still priced.
 
     With `is_brief`, the verdict is only for `str()`, and lacks the advice that `details` and `as_dict` add.
@@ -72,7 +74,7 @@ def check_project(
         cascades = (error.cascade,)
         refusal = str(error)
 
-    request = stages.plans.request(cascades, load, what_if)
+    request = stages.plans.request(cascades, load)
     plan = stages.plans.plan_for(request, is_brief=is_brief)
     cheapest = stages.plans.unpinned_plan(replace(request, has_reasons=not is_brief))
     if request.budget is not None:  # from here on, "cheaper" means the same cascade for less
@@ -89,6 +91,8 @@ def check_project(
     live = live_evidence(project, plan)
 
     may_be_peak = not refusal and not plan.after_shadow and plan.month is None
+    seeks_types = not refusal and (not is_brief or nodes_for_routers(plan) > 0)
+    usd_to_beat = (monthly(plan).single_usd if refusal else None) or monthly(cheapest or plan).usd
 
     return Check(
         project.name,
@@ -97,7 +101,8 @@ def check_project(
         has_cascade=len(cascades) > 1,
         classes=recalls,
         recall_losses=plan_recall_losses(file, stages, plan),
-        cheaper_types=None if refusal or is_brief else find_cheaper_types(stages.plans, plan, request),
+        cheaper_types=find_cheaper_types(stages.plans, plan, request) if seeks_types else None,
+        is_on_cheapest_node=is_on_cheapest_node(plan, request),
         is_rebalanced=stages.requirements.may_be_rebalanced(),
         log_status="" if stages.students.log is None else stages.students.log.describe(),
         comparisons=hub_models.pipeline_comparisons(project, pool),
@@ -109,6 +114,8 @@ def check_project(
             *loading_notes(plan, stages.timings.profiles()),
             *image_notes(stages.plans, plan),
             *client_notes(file, plan),
+            *upload_notes(project, plan),
+            *searched_cascade_notes(project, stages, plan, request, usd_to_beat),
             *(daily_peak_notes(project, plan, request) if may_be_peak and is_brief else ()),
         ),
         is_written=bool(file.cascade),
@@ -124,6 +131,18 @@ def check_project(
         owned_fleet=None if refusal else find_owned_fleet(project, plan, request),
         daily_cycle=stages.plans.daily_cycle_plan(plan, request) if may_be_peak and not is_brief else None,
     )
+
+
+def check_variant(variant: Variant, load: Load, *, is_brief: bool) -> Check:
+    """Return the verdict on a what-if. A forecast gets no advice, which would read the certification rows."""
+    project, stages = variant.project, variant.stages
+    if not variant.is_forecast:
+        return check_project(project, stages, load, is_brief=is_brief)
+
+    plan = stages.plans.plan_for(stages.plans.request(variant.cascades, load), is_brief=is_brief)
+    outcome = str(variant.failure or "On the calibration rows, it would be certified.")
+    refusal = f"This what-if needs a new test, so its escalations and its accuracy are estimates. {outcome}"
+    return Check(project.name, plan, None, is_written=bool(project.file.cascade), refusal=refusal)
 
 
 def _bottleneck_notes(project: ProjectFolder, plan: Plan, request: PlanRequest) -> list[Note]:

@@ -35,6 +35,7 @@ from coe.io.storage import files
 from coe.members.code import make_importable
 from coe.members.students.training import has_large_encoder
 from coe.methods.gate_learner import LogisticGateLearner
+from coe.placement.request import single_model_cascade
 from coe.placement.solver.call_prices import call_prices
 from coe.project.cache import digest
 from coe.project.entries import TierEntry
@@ -109,7 +110,11 @@ class Cascades:
 
         front = self.candidate_front()
         if front.epsilon < 0:
-            return self._with_gain(front)
+            *passed, reference = self._certify(front)
+            if not passed:
+                raise self._failure(front, reference)
+            return tuple(passed)
+
         if front.is_for_budget and is_explicit and front.max_class_loss:
             return self._explicit_ladder(front)
         if front.is_for_budget or not is_explicit:
@@ -117,7 +122,7 @@ class Cascades:
 
         *passed, reference = self._certify(front)
         if front.candidates and not passed:
-            raise self._not_certified(self._fronts_to_certify(front)[-1], reference)
+            raise self._failure(self._fronts_to_certify(front)[-1], reference)
         return tuple(passed) or (reference,)
 
     def certify_without(self, cascade: Cascade, without: Collection[str]) -> Cascade | None:
@@ -156,17 +161,27 @@ class Cascades:
     def _explicit_ladder(self, front: Front) -> tuple[Cascade, ...]:
         """Return the configurations of the explicit cascade that meet the limits on recall, for a budget."""
         certified = self._certify(front)
-        written = [point.cascade for point in front.candidates if point.cascade.members != (front.reference,)]
+        is_written = any(point.cascade.members != (front.reference,) for point in front.candidates)
         passed = tuple(cascade for cascade in certified if cascade.members != (front.reference,))
-        if written and not passed:
-            raise recall_not_certified(written[-1], front, self._predictions.table().split(CERTIFICATION_SPLIT))
+        if is_written and not passed:
+            raise self._failure(front, single_model_cascade(front.reference))
         return passed or certified
 
-    def _with_gain(self, front: Front) -> tuple[Cascade, ...]:
-        *passed, reference = self._certify(front)
-        if passed:
-            return tuple(passed)
+    def table_for_plans(self) -> PredictionTable:
+        """Return the predictions from which plans take the escalations and the accuracy of these cascades."""
+        return self._predictions.table()
 
+    def _failure(self, front: Front, reference: Cascade) -> NotCertified:
+        """Return the error for a front of which only the reference model has passed."""
+        if front.epsilon < 0:
+            return self._no_gain(front, reference)
+        if not front.is_for_budget:
+            return self._not_certified(front, reference)
+
+        *_, last = (point.cascade for point in front.candidates if point.cascade.members != (front.reference,))
+        return recall_not_certified(last, front, self._predictions.table().split(CERTIFICATION_SPLIT))
+
+    def _no_gain(self, front: Front, reference: Cascade) -> NotCertified:
         table = self._predictions.table()
         looks = self._error_budget().looks
 
@@ -177,7 +192,7 @@ class Cascades:
             )
             return len(certify_all(front, table, looks)) > 1
 
-        raise no_gain(front, reference, table, would_pass)
+        return no_gain(front, reference, table, would_pass)
 
     def preview(self, models: Sequence[str]) -> tuple[Cascade, ...]:
         """Return what `certified` would return for an explicit cascade with one of these models in each tier.

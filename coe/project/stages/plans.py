@@ -14,6 +14,7 @@ from coe.errors import Command, Infeasible
 from coe.io.data.column_examples import with_public_examples
 from coe.io.storage import files
 from coe.placement.api import validate_certificates, validate_members
+from coe.placement.assumptions import Assumptions
 from coe.placement.automatic_target import (
     AUTOMATIC_TARGET,
     Targets,
@@ -31,15 +32,12 @@ from coe.placement.plot_candidates import candidates_to_plot
 from coe.placement.reach_evidence import current_reaches
 from coe.placement.request import SPLIT, PlanRequest
 from coe.placement.schedule import PINNED_UTILIZATIONS, peak_plan, schedule
-from coe.placement.what_if import UTILIZATION_KEYS, apply_changes
 from coe.project.cache import RESULTS, digest, file_digest
 from coe.project.folder import ProjectFolder, location, showing
 from coe.project.keys.placement_key import parse_placement
-from coe.project.keys.what_if_placement import WHAT_IF, split_placement
-from coe.project.kind import Load, WhatIf
+from coe.project.kind import Load
 from coe.project.offers import account_of, is_cluster
 from coe.project.progress import UnevenStep
-from coe.project.quantities import in_numbers
 from coe.project.stages.cascades import Cascades
 from coe.project.stages.distillation import Distillation
 from coe.project.stages.missing_gpus import missing_gpu_conflicts
@@ -54,6 +52,7 @@ from coe.project.stages.stored_advice import (
     unless_known_infeasible,
 )
 from coe.project.stages.stored_baseline import store_baseline_inputs
+from coe.project.stages.stored_simulations import reusing_simulations
 from coe.project.stages.timings import Timings
 from coe.types import Cascade, Plan, Pool, Prices
 from coe.types.observations import Observations, ObservedReach
@@ -80,6 +79,8 @@ class Plans:
     cascades: Cascades
     region: str | None = None
     """If set, plans use only the instance types of this region."""
+    assumptions: Assumptions | None = None
+    """Those of a what-if, whose plans are not cached."""
 
     @property
     def prices(self) -> Prices:
@@ -90,7 +91,7 @@ class Plans:
         offers = tuple(offer for offer in prices.offers if offer.region == self.region)
         return prices.model_copy(update={"offers": offers})
 
-    def plan(self, *, load: Load = None, what_if: WhatIf = None, is_brief: bool = False) -> Plan:
+    def plan(self, *, load: Load = None, is_brief: bool = False) -> Plan:
         """Return the cheapest plan of the certified cascades that the key `placement` allows.
 
         With `is_brief`, a plan may lack what only `explain` shows. The project's own plan keeps all that reports read,
@@ -100,7 +101,7 @@ class Plans:
             Infeasible: No plan meets all requirements.
             NotCertified: The explicit cascade fails certification.
         """
-        request = self.request(self.cascades.certified(), load, what_if)
+        request = self.request(self.cascades.certified(), load)
         has_reasons = not (is_brief and request.is_hypothetical)
         return self.plan_for(replace(request, has_reasons=has_reasons), is_brief=is_brief)
 
@@ -110,16 +111,13 @@ class Plans:
         request = replace(request, has_audits=False, is_shadow=False)
         return self._cached_plan(UNMONITORED_PLAN_FILE, request)
 
-    def request(self, cascades: Sequence[Cascade], load: Load = None, what_if: WhatIf = None) -> PlanRequest:
-        """Return the project's request for a plan of these cascades, after applying the overrides."""
+    def request(self, cascades: Sequence[Cascade], load: Load = None) -> PlanRequest:
+        """Return the project's request for a plan of these cascades, optionally at another load."""
         project = self.project
         prices = self.pricing.deployments.at_speeds(self.prices, self.timings.profiles)
-        moved, changes = split_placement(what_if or {}, [member.name for member in self.students.pool.members])
-        prices, workload = apply_changes(in_numbers(changes), prices, self.requirements.workload(load))
+        workload = self.requirements.workload(load)
         workload = workload.model_copy(update={"payload": self.requirements.payload, "sites": self.requirements.sites})
-
-        where = f"{WHAT_IF} placement" if moved else location(project, "placement")
-        pins = parse_placement({**project.file.placement, **moved}, prices, self.timings.profiles(), where)
+        pins = parse_placement(project.file.placement, prices, self.timings.profiles(), location(project, "placement"))
 
         # Another load is another peak of the same shape.
         curve = self.requirements.load.with_peak(workload.rate_per_s)
@@ -129,10 +127,8 @@ class Plans:
             # The ceiling is a reserve for surprises. It has no part in the forecast, and a multiple limits no plan.
             max_rent_usd_per_hour = scaling.max_usd_per_hour(planned_usd_per_hour=0) or None
             scaling = scaling.model_copy(update={"max_cost": None})
-        if scaling is not None and not UTILIZATION_KEYS.isdisjoint(what_if or {}):
-            scaling = scaling.model_copy(update={"target_utilization": workload.target_utilisation})
 
-        table = self.predictions.table()
+        table = self.cascades.table_for_plans()
         request = PlanRequest(
             self._published_pool(),
             reweighted(table.split(SPLIT), self.observed_reaches()),
@@ -153,16 +149,15 @@ class Plans:
             may_add_router_nodes=not is_cluster(project.file) and workload.sites is None,
             extra_routers="if cheaper" if project.file.allows_extra_routers else "if needed",
             account=account_of(project.file, self.pricing.prices.offers),
-            is_hypothetical=load is not None or bool(what_if),
+            is_hypothetical=load is not None or self.assumptions is not None,
             work=WorkBudget(ADVICE_PROGRAMS),
             name=project.name,
             progress=partial(project.progress, UnevenStep("optimizing the placement")),
         )
 
-        is_automatic = project.file.promise is not None and project.file.promise.target_utilization == "auto"
-        if is_automatic and UTILIZATION_KEYS.isdisjoint(changes):
-            return self._with_automatic_target(request)
-        return request
+        if project.file.promise is not None and project.file.promise.target_utilization == "auto":
+            request = self._with_automatic_target(request)
+        return request if self.assumptions is None else self.assumptions.apply(request)
 
     def _with_automatic_target(self, request: PlanRequest) -> PlanRequest:
         """Return a request whose models, including the baseline's, have the target of `target_utilization: auto`."""
@@ -231,7 +226,7 @@ class Plans:
             return None
 
         def compute() -> Plan:
-            with showing(self.project, "pricing a daily cycle"):
+            with showing(self.project, "pricing a daily cycle"), reusing_simulations(self.project.cache):
                 return with_daily_cycle(plan, request)
 
         if request.is_hypothetical:
@@ -260,7 +255,7 @@ class Plans:
 
         def compute() -> Plan:
             fingerprints = inputs | self._undated_fingerprints(request)
-            with showing(self.project, "planning"):
+            with showing(self.project, "planning"), reusing_simulations(self.project.cache):
                 return self._schedule(replace(request, fingerprints=fingerprints))
 
         is_certified = request.cascades[0].certificate is not None
@@ -337,7 +332,7 @@ class Plans:
 
     def _schedule(self, request: PlanRequest) -> Plan:
         """Run the scheduler. If there is no plan, the error names the keys of `coe.yaml` that are involved."""
-        table = self.predictions.table()
+        table = self.cascades.table_for_plans()
         validate_members(request.pool, request.cascades, table, request.workload)
         if request.cascades[0].certificate is not None:
             validate_certificates(request.cascades, table, request.workload)

@@ -18,6 +18,7 @@ from coe.io.storage import files
 from coe.placement.request import PlanRequest
 from coe.project.cache import ProjectCache, result_key
 from coe.project.folder import ProjectFolder, showing
+from coe.project.stages.stored_simulations import reusing_simulations
 from coe.types import Cascade
 from coe.types.notes import Note, dump_notes, load_notes
 
@@ -30,7 +31,7 @@ def stored_advice(
     """Return `ProjectCache.get_result` for a function of a request and of other inputs."""
 
     def shown() -> T:
-        with showing(project, "pricing alternatives"):
+        with showing(project, "pricing alternatives"), reusing_simulations(project.cache):
             return compute()
 
     if not _can_store(request):

@@ -6,6 +6,7 @@ from collections.abc import Sequence
 
 from coe.cost import formatting
 from coe.cost.model import HOURS_PER_MONTH
+from coe.cost.money import SAME
 from coe.cost.peaks import calls_per_query
 from coe.io.storage.migrations.plans import has_estimated_price
 from coe.ledger.report.findings.quality import Quality, row_of
@@ -68,13 +69,17 @@ def served_summary(
     spending = Evidence("measured" if is_metered else "estimated", f"over {formatting.duration(usage.window.seconds)}")
     baseline = _baseline(comparison, usage)
 
+    cost = cost_figure("cost", month.usd, comparison.load_per_s, SIMULATED if is_simulated else spending)
+    if comparison.load_per_s > (1 + SAME) * usage.rate_per_s:  # the bill's own figure includes that time
+        cost = cost.model_copy(update={"detail": f"{cost.detail} after the start-up"})
+
     answers = usage.totals.answers
     reach = [usage.totals.arrived(tier) / answers for tier in range(len(plan.cascade.tiers))] if answers else None
     traffic = SIMULATED if is_simulated else _measured_on(answers)
 
     return Summary(
         tiers=planned.tiers if reach is None else summary_tiers(plan, reach),
-        cost=cost_figure("cost", month.usd, comparison.load_per_s, SIMULATED if is_simulated else spending),
+        cost=cost,
         usd_per_million=usd_per_million(month.usd, comparison.load_per_s),
         baseline=baseline,
         saved_usd_per_month=None if baseline is None else baseline.value - month.usd,

@@ -21,6 +21,7 @@ from coe.ledger.report.sums.usage import Usage, tiers_by_model
 from coe.ledger.report.types import CallRow, NodeRow, TimeWindow
 from coe.types import CostLine, Offer, Placement, Plan, PlannedNodes
 from coe.types.hardware import age_days
+from coe.types.plans import router_node_share
 
 
 @dataclass(frozen=True)
@@ -132,7 +133,7 @@ def _rent(plan: Plan, planned: PlannedNodes, usage: Usage) -> _Rent:
     router_nodes = _max_router_nodes(plan, planned.node_type)
     router_node_s = recorded.node_s(router_nodes) + gap_s * min(planned.count, router_nodes)
     routers_per_node = plan.router.replicas / plan.router.nodes
-    router_share = routers_per_node * plan.router.node_share(plan.offer(planned.node_type))
+    router_share = routers_per_node * router_node_share(plan)
 
     return _Rent(
         hours=node_s / SECONDS_PER_HOUR,

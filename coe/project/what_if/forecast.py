@@ -1,0 +1,77 @@
+"""The cascades that a what-if could certify, without a new look at the certification rows.
+
+A test that the project has run already is repeated, since it reveals nothing. Any other test runs on stand-ins for
+those rows, with the share of the error budget that it would get. Its result is an estimate, and has no certificate.
+"""
+
+from __future__ import annotations
+
+from collections.abc import Collection
+from functools import cached_property
+
+from coe.cascade.accuracy_bounds import bound_all
+from coe.cascade.certify import certify_all
+from coe.cascade.stand_in_rows import with_stand_in_rows
+from coe.project.cache import result_key
+from coe.project.stages.cascades import Cascades
+from coe.project.stages.not_certified import NotCertified
+from coe.types import Cascade, Front, Looks
+from coe.types.tables import PredictionTable
+
+WOULD_FAIL = "On the calibration rows, it would not be certified."
+
+
+class ForecastCascades(Cascades):
+    """The stage `Cascades` of a variant. It records no attempt.
+
+    Attributes:
+        is_forecast: Whether the result of `certified` rests on stand-ins.
+    """
+
+    is_forecast = False
+
+    def certified(self) -> tuple[Cascade, ...]:
+        """Return the cascades that have passed, or that would probably pass."""
+        cascades = super().certified()
+        if not self.is_forecast:
+            return cascades
+        return tuple(cascade.model_copy(update={"certificate": None, "compared": None}) for cascade in cascades)
+
+    def certify_without(self, cascade: Cascade, without: Collection[str]) -> Cascade | None:
+        """Return a reduced cascade, unless the whole one has not been tested."""
+        return None if self.is_forecast else super().certify_without(cascade, without)
+
+    def table_for_plans(self) -> PredictionTable:
+        """Return the predictions, with the stand-ins in a forecast."""
+        return self._with_stand_ins if self.is_forecast else super().table_for_plans()
+
+    @cached_property
+    def _with_stand_ins(self) -> PredictionTable:
+        return with_stand_in_rows(self._predictions.table())
+
+    def _certify(self, front: Front) -> tuple[Cascade, ...]:
+        fronts = self._fronts_to_certify(front)
+        looks = self._error_budget().looks
+
+        self.is_forecast = not self._is_known(fronts[-1], looks, f"certified-{len(fronts) - 1}")
+        return self._test_all(fronts, front, looks, "certified")
+
+    def _test(self, front: Front, looks: Looks, name: str) -> tuple[Cascade, ...]:
+        if self._is_known(front, looks, name):
+            return super()._test(front, looks, name)
+
+        test = bound_all if front.is_for_budget else certify_all
+        return test(front, self._with_stand_ins, looks)
+
+    def _is_known(self, front: Front, looks: Looks, name: str) -> bool:
+        """Return whether a front has been tested. A test without any chance to pass is stored, but not recorded."""
+        if self._recorded_attempt(front) is not None:
+            return True
+        return self._project.cache.is_fresh(*result_key(name, (front, self._predictions.table(), looks)))
+
+    def _failure(self, front: Front, reference: Cascade) -> NotCertified:
+        if not self.is_forecast:
+            return super()._failure(front, reference)
+
+        tested = front.candidates or front.path or (front.alone,)
+        return NotCertified(WOULD_FAIL, tested[0].cascade)
