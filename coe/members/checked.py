@@ -160,11 +160,13 @@ class Checked:
                 )
             return BatchReply(self._sets.encode(outputs), truncated=reply.truncated)
 
-        problem = _output_problem(outputs, (items, len(self._pool.classes)), self.inner.only_answers)
-        if problem is not None:
-            rule, found, remedy = problem
-            raise InvalidInput(Problem(model_location(self._member), rule, found, remedy))
-        probs = _normalized(outputs).astype(np.float32, copy=False)
+        shape = (items, len(self._pool.classes))
+        if not _are_exact_probabilities(outputs, shape):  # the usual case needs no further pass
+            if (problem := _output_problem(outputs, shape, self.inner.only_answers)) is not None:
+                raise InvalidInput(Problem(model_location(self._member), *problem))
+            outputs = _normalized(outputs)
+
+        probs = outputs.astype(np.float32, copy=False)
         answers = reply.answers if self._threshold is None else self._threshold.answers(probs)
         if answers is not None:
             answers = self._own_answers(np.asarray(answers), probs)
@@ -231,6 +233,14 @@ def _in_parts(ask: Callable[[Any], BatchReply], items: Any, size: int) -> BatchR
     return join_replies([ask(items[start : start + size]) for start in range(0, len(items), size)])
 
 
+def _are_exact_probabilities(outputs: NDArray[Any], shape: tuple[int, int]) -> bool:
+    if outputs.shape != shape or outputs.dtype.kind != "f":
+        return False
+
+    sum_error = np.abs(outputs.sum(axis=1, dtype=np.float64) - 1).max(initial=0.0)
+    return bool(sum_error <= _EXACT_SUM_ERROR and outputs.min(initial=0.0) >= 0)  # false for NaN
+
+
 def _normalized(outputs: NDArray[Any]) -> NDArray[Any]:
     """Scale the rows that were rounded to a sum of 1. The others keep their bits, on which fingerprints depend."""
     sums = outputs.sum(axis=1, keepdims=True, dtype=np.float64)
@@ -245,8 +255,6 @@ def _output_problem(outputs: NDArray[Any], shape: tuple[int, int], may_be_missin
     if outputs.dtype.kind != "f":
         return "must return floating point probabilities", str(outputs.dtype), "return float32"
     sums_to_one = np.abs(outputs.sum(axis=1, dtype=np.float64) - 1) <= MAX_SUM_ERROR  # false for NaN and infinity
-    if sums_to_one.all() and not (outputs < 0).any():  # the usual case, without the passes below
-        return None
     silent = ~outputs.any(axis=1) | (np.isnan(outputs).all(axis=1) & may_be_missing)
     for rule, bad, remedy in (
         ("must not return NaN or infinity", ~np.isfinite(outputs).all(axis=1), "check the inputs and the weights"),

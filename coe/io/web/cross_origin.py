@@ -7,6 +7,7 @@ from __future__ import annotations
 
 import re
 from collections.abc import Mapping
+from functools import lru_cache
 
 from coe.io.web.error_responses import Rejection
 
@@ -54,6 +55,7 @@ def web_page_rejection(method: str, headers: Mapping[str, str], *, accepts_uploa
     return None
 
 
+@lru_cache(maxsize=64)
 def _is_remote(forwarded_for: str) -> bool:
     """Return whether `X-Forwarded-For` names another machine. Ray Serve's own HAProxy adds the local address."""
     return not all(_LOOPBACK.fullmatch(address.strip()) for address in forwarded_for.split(","))
