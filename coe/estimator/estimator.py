@@ -7,7 +7,6 @@ import math
 import warnings
 from collections.abc import Mapping, Sequence
 from dataclasses import replace
-from functools import partial
 from pathlib import Path
 from typing import Any, Literal, Self, get_args
 
@@ -577,10 +576,10 @@ class CascadeClassifier(ClassifierMixin, BaseEstimator):  # type: ignore[misc]  
         timer = Timer(self.named_estimators_, x)
         reference_s = timer.time_estimator(reference)
 
-        timed = []
-        for cascade in cascades[:MAX_TIMED_CASCADES]:
-            cascade_s = timer.time_cascade(cascade, partial(self._predict_with, cascade), reference)
-            timed.append(_with_costs(cascade, 1000 * cascade_s, 1000 * reference_s))
+        rivals = cascades[:MAX_TIMED_CASCADES]
+        seconds = zip(rivals, timer.time_cascades(rivals, self._predict_with, reference), strict=True)
+
+        timed = [_with_costs(cascade, 1000 * cascade_s, 1000 * reference_s) for cascade, cascade_s in seconds]
         return (*timed, _with_costs(alone, 1000 * reference_s, 1000 * reference_s))
 
     def _prediction_table(self, x: Any, held_out: CountedOnce, caps: tuple[int, ...]) -> PredictionTable:

@@ -3,8 +3,8 @@
 from __future__ import annotations
 
 import math
-from collections.abc import Callable, Mapping
-from functools import partial
+from collections.abc import Callable, Mapping, Sequence
+from functools import cache, partial
 from itertools import pairwise
 from time import process_time
 from typing import Any
@@ -16,7 +16,7 @@ from threadpoolctl import threadpool_limits
 
 from coe.members.profiling.measure import SHORTEST_S, measure
 from coe.members.runners.sklearn_runner import scores_and_answers
-from coe.types import Cascade, Costs
+from coe.types import Cascade, Costs, FloatArray
 
 BATCH_SIZES = (64, 256, 1024, 4096, 16384)
 """Rows per timed call. An estimator gets the largest size that it predicts within `MAX_CALL_S`."""
@@ -57,21 +57,25 @@ class Timer:
         rows = self._rows_to_compare(name)
         return _cached(("predict", self._keys[name]), partial(self._time_per_row, predict, rows))
 
-    def time_cascade(self, cascade: Cascade, predict: Predict, reference: str) -> float:
-        """Return the time of a cascade's `predict`, in the calls that `time_estimator` uses for the reference model."""
+    def time_cascades(
+        self, cascades: Sequence[Cascade], predict_with: Callable[[Cascade, Any], object], reference: str
+    ) -> list[float]:
+        """Return the time of each cascade's `predict`, in the calls that `time_estimator` uses for the reference."""
         batch = self._batch(self._rows_to_compare(reference))
         reference_s = self.time_estimator(reference)
 
-        # The two take turns, so that other work on the machine affects both alike.
-        def compare() -> float:
-            predict_reference = self._estimators[reference].predict
-            ratios = [
-                _time_call(predict, batch) / _time_call(predict_reference, batch) for _ in range(COMPARISON_ROUNDS)
-            ]
-            return float(np.median(ratios)) * reference_s
+        # All take turns, so that other work on the machine affects them alike.
+        @cache
+        def ratios() -> FloatArray:
+            rivals = (self._estimators[reference].predict, *(partial(predict_with, cascade) for cascade in cascades))
+            seconds = np.array([[_time_call(predict, batch) for predict in rivals] for _ in range(COMPARISON_ROUNDS)])
+            return np.asarray(np.median(seconds[:, 1:] / seconds[:, :1], axis=0))
 
-        estimator_keys = [self._keys[name] for name in (*cascade.members, reference)]
-        return _cached((cascade.tiers_fingerprint(), *estimator_keys), compare)
+        def time_cascade(number: int, cascade: Cascade) -> float:
+            key = (cascade.tiers_fingerprint(), *(self._keys[name] for name in (*cascade.members, reference)))
+            return _cached(key, lambda: float(ratios()[number]) * reference_s)
+
+        return [time_cascade(number, cascade) for number, cascade in enumerate(cascades)]
 
     def _time_scores(self, name: str) -> float:
         predict = partial(scores_and_answers, self._estimators[name])

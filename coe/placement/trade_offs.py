@@ -52,7 +52,7 @@ def trade_offs(plan: Plan, request: PlanRequest, front: Front, predictions: Pred
     if cost.single == front.reference and cost.single_usd is not None:
         rows.setdefault(reference.tiers, row(reference, cost.single_usd - (cost.single_mistakes_usd or 0.0)))
 
-    quick = replace(request, effort=Effort.BOUND)
+    quick = _unsimulated(request, plan)
     for cascade in (reference, *(point.cascade for point in _other_points(front))):
         if cascade.tiers not in rows and (usd := monthly_rent_usd(cascade, quick)) is not None:
             rows[cascade.tiers] = row(cascade, usd)
@@ -63,6 +63,14 @@ def trade_offs(plan: Plan, request: PlanRequest, front: Front, predictions: Pred
         split=str(sample.splits[0]),
         items=len(sample),
     )
+
+
+def _unsimulated(request: PlanRequest, plan: Plan) -> PlanRequest:
+    """Return a request that needs no simulation. Other cascades get the target that a trace chose for the plan."""
+    scaling = request.scaling
+    if scaling is not None and plan.month is not None and plan.month.headroom is not None:
+        scaling = scaling.model_copy(update={"target_utilization": plan.month.headroom.utilization})
+    return replace(request, effort=Effort.BOUND, scaling=scaling)
 
 
 def monthly_rent_usd(cascade: Cascade, request: PlanRequest) -> float | None:

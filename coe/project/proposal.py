@@ -52,7 +52,7 @@ def proposal(folder: Path) -> str | None:
 
     models = models_in(folder, folder) or torch_weights_in(folder)
     models = {path: form for path, form in models.items() if path != folder and folder / STUDENTS not in path.parents}
-    kinds = {kind for form in models.values() for kind in form}
+    kinds = {next(iter(form)) for form in models.values()}
     tables = list(_tables(folder, models)) if models else []
     image_folders = _image_folders(folder) if kinds <= _IMAGE_KINDS else []
     if not tables and not image_folders:

@@ -15,4 +15,6 @@ def fix_timings(monkeypatch, slow):
 
     monkeypatch.setattr(Timer, "_time_scores", seconds)
     monkeypatch.setattr(Timer, "time_estimator", seconds)
-    monkeypatch.setattr(Timer, "time_cascade", lambda timer, _cascade, _predict, name: seconds(timer, name) / 2)
+    monkeypatch.setattr(
+        Timer, "time_cascades", lambda timer, cascades, _predict, name: [seconds(timer, name) / 2] * len(cascades)
+    )

@@ -6,7 +6,8 @@ from sklearn.datasets import make_moons
 from sklearn.linear_model import LogisticRegression
 from sklearn.tree import DecisionTreeClassifier
 
-from coe.estimator import CascadeClassifier, inference, timing
+from coe.cascade import evaluate
+from coe.estimator import CascadeClassifier, timing
 
 pytestmark = pytest.mark.slow
 
@@ -31,14 +32,14 @@ class Clock:
 @pytest.fixture
 def clock(monkeypatch):
     clock = Clock()
-    decide = inference.decide
+    decide = evaluate.decide
 
     def slow_decide(tier, outputs):
         decision = decide(tier, outputs)
         clock.now_s += clock.overhead_s * len(decision.answer)
         return decision
 
-    monkeypatch.setattr(inference, "decide", slow_decide)
+    monkeypatch.setattr(evaluate, "decide", slow_decide)
     monkeypatch.setattr(timing, "process_time", lambda: clock.now_s)
     monkeypatch.setattr(timing, "_cached_seconds", {})
     for kind, seconds in ((LogisticRegression, LINEAR_S), (DecisionTreeClassifier, TREE_S)):

@@ -177,7 +177,7 @@ def check_objective(project: JourneyProject) -> None:
         usd = math.floor(0.9 * coe.monthly(plan).usd)
         result = attempt(project.folder, "plan", "--what-if", f"budget={usd}/month", "--json")
         if result.exit_code == 0:
-            assert coe.monthly(coe.Plan.model_validate(result.json())).usd <= usd
+            assert coe.monthly(coe.Plan.model_validate(result.json()[1]["plan"])).usd <= usd
         else:
             assert int(re.search(r"`budget: (\d+) USD", " ".join(result.stderr.split()))[1]) > usd
 

@@ -1,4 +1,4 @@
-"""Explanations, sensitivities, what-ifs and diffs: each figure agrees with the plan that it describes."""
+"""Explanations, sensitivities and diffs: each figure agrees with the plan that it describes."""
 
 from __future__ import annotations
 
@@ -7,9 +7,7 @@ from functools import partial
 
 import pytest
 
-from coe.errors import InvalidInput
 from coe.placement.diff import diff, format_diff
-from coe.placement.what_if import apply_changes, parse_changes
 from coe.types import Cascade, LoadPoint, Tier
 from coe.types.plans import break_even
 from tests.support import factories, plan_case
@@ -71,50 +69,6 @@ def test_single_model_plan_has_no_break_even_section() -> None:
     )
     assert "At other loads" in cascade.explain()
     assert "At other loads" not in alone.explain()
-
-
-def test_what_if_changes_prices_quotas_and_workload() -> None:
-    prices, workload = apply_changes(
-        {"A100": 1.2, "quota.t4-node": 3, "load": 500, "latency_quantile": 0.9},
-        factories.prices(),
-        factories.workload(),
-    )
-    assert prices.offer("a100-node").usd_per_hour == 1.2
-    assert "what if" in prices.offer("a100-node").source
-    assert prices.offer("t4-node").quota == 3
-    assert (workload.rate_per_s, workload.latency_quantile) == (500, 0.9)
-
-
-def test_what_if_percentile_key_sets_the_latency_quantile() -> None:
-    workload = factories.workload(latency_quantile=0.95)
-    assert apply_changes({"p99": 0.3}, factories.prices(), workload)[1] == factories.workload(latency_s=0.3)
-    assert apply_changes({"latency": 0.3}, factories.prices(), workload)[1].latency_quantile == 0.95
-
-
-def test_what_if_accelerator_price_applies_to_each_device() -> None:
-    four = factories.prices().model_copy(
-        update={"offers": (*factories.prices().offers, factories.offer("four", "A100", 9.0, accelerators_per_node=4))}
-    )
-    prices, _ = apply_changes({"A100": 1.2}, four, factories.workload())
-    assert prices.offer("four").usd_per_hour == pytest.approx(4.8)
-
-
-@pytest.mark.parametrize(
-    ("setting", "message"),
-    [
-        ("rate", "must be KEY=VALUE, got rate"),
-        ("rats=5", "is neither an instance type nor a `promise` key; did you mean rate"),
-        ("rate=fast", "rate=fast: .*number"),
-        ("rate=-5", "greater than 0"),
-        ("A10=1", "is neither an instance type nor a `promise` key; did you mean A100"),
-        ("A100=-1", "must be a number >= 0"),
-        ("A100=inf", "must be a number >= 0"),
-        ("max_accuracy_loss=0.05", "max_accuracy_loss=0.05: needs a new certificate"),
-    ],
-)
-def test_what_if_rejects_invalid_changes(setting: str, message: str) -> None:
-    with pytest.raises(InvalidInput, match=message):
-        apply_changes(parse_changes([setting]), factories.prices(), factories.workload())
 
 
 @pytest.mark.slow

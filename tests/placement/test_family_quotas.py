@@ -3,7 +3,6 @@
 import itertools
 import random
 from contextlib import suppress
-from dataclasses import replace
 
 import numpy as np
 import pytest
@@ -14,7 +13,6 @@ from coe.deploy.manifests.cluster_files import cluster_files
 from coe.errors import Infeasible, InvalidInput
 from coe.placement.effort import Effort
 from coe.placement.schedule import schedule
-from coe.placement.what_if import apply_changes
 from coe.project.file import ProjectFile
 from coe.project.offers import gateway_offers, named_offers, offers_of
 from coe.router.fleet import Fleet, FleetPolicy, Reading, needs_fleet_policy
@@ -130,13 +128,13 @@ def test_an_autoscaled_month_and_its_baseline_stay_within_the_quota():
         assert sum(most for _, most in cost.nodes.values()) == 4
 
 
-def test_a_binding_quota_is_named_with_its_saving_and_can_be_changed():
+def test_a_binding_quota_is_named_with_its_saving():
     request = request_on(coe.machines(T4_AND_L4, quotas={"aws/g*": "4 GPUs"}), 690, has_reasons=True)
     (advice,) = (each for each in schedule(request).sensitivities if each.promise == "quota")
-    prices, _ = apply_changes({"quota.aws/g*": "5"}, request.prices, request.workload)
+    raised = request_on(coe.machines(T4_AND_L4, quotas={"aws/g*": "5 GPUs"}), 690)
 
     assert advice.change == "a quota of 5 GPUs for aws/g*"
-    assert schedule(replace(request, prices=prices)).cost.usd_per_hour_allocation == advice.usd_per_hour
+    assert schedule(raised).cost.usd_per_hour_allocation == advice.usd_per_hour
 
 
 def test_the_error_names_the_quota_of_every_cloud_and_a_limit_that_is_enough():

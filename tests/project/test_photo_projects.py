@@ -120,6 +120,18 @@ def test_init_proposes_the_held_out_photos_with_fast_preprocessing():
     assert project.pool.member("net").preprocessing == "fast"
 
 
+def test_init_proposes_bare_weights_with_the_function_of_their_name():
+    write_photos("photos")
+    Path("nets.py").write_text("def large():\n    pass\n")
+    for name in ("large", "tiny"):
+        Path(f"{name}.safetensors").write_bytes(b"weights")
+
+    assert yaml.safe_load(proposal(Path()))["models"] == {
+        "large": {"torch": "nets:large", "weights": "large.safetensors"},
+        "tiny": {"torch": "MODULE:FUNCTION", "weights": "tiny.safetensors"},
+    }
+
+
 @pytest.mark.parametrize(("has_model", "reference"), [(True, "net"), (False, "large")])
 def test_init_proposes_a_label_free_guarantee_for_loose_photos(has_model, reference):
     write_photos("my photos", classes=("train", "test"))

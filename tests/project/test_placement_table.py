@@ -10,6 +10,7 @@ from coe.opening import kind_of
 from coe.placement.placement_options import placement_options, with_fleet_prices
 from coe.project.check.placement_choice import stored_placement_sections
 from coe.project.kind import PlanOptions
+from coe.project.what_if.variant import variant_of
 
 pytestmark = pytest.mark.slow
 
@@ -51,7 +52,8 @@ def test_each_cell_has_a_price_or_an_obstacle(project):
 
 
 def test_memory_and_quotas_are_obstacles(project):
-    request = project.stages.plans.request(project.cascades(), what_if={"quota.c7i.large": 0})
+    with variant_of(project, project.stages, {"quota.c7i.large": 0}) as variant:
+        request = variant.stages.plans.request(variant.cascades)
     heavy = tuple(profile.model_copy(update={"memory_gib": 18.0}) for profile in request.profiles.profiles)
     request = replace(request, profiles=request.profiles.model_copy(update={"profiles": heavy}))
     cells = by_cell(placement_options(project.plan(), request))
@@ -64,7 +66,7 @@ def test_memory_and_quotas_are_obstacles(project):
 def test_a_forced_fleet_costs_what_the_what_if_does(project):
     plan, request = project.plan(), request_of(project)
     cells = by_cell(with_fleet_prices(placement_options(plan, request), plan, request))
-    forced = project.stages.plans.plan(what_if={"placement.large": "T4"}, is_brief=True)
+    forced = project.plan(what_if={"placement.large": "T4"})
 
     assert {forced.device(p).accelerator for p in forced.placements if p.member == "large"} == {"T4"}
     assert cells["large", "T4"].fleet_usd_per_month == coe.monthly(forced).usd > coe.monthly(plan).usd
@@ -89,10 +91,10 @@ def test_a_report_gets_the_stored_table_of_its_own_plan_only(project):
 @pytest.mark.parametrize(
     ("key", "value", "message"),
     [
-        ("placement.lage", "T4", "one of small, large"),
-        ("placement", "T4", "placement.MODEL=T4"),
+        ("placement.lage", "T4", "did you mean 'large'"),
+        ("placement", "T4", "placement: input should be an object"),
         ("placement.large", "[T4", "not valid YAML"),
-        ("placement.large", "H100", "what if placement.large: must be a GPU type"),
+        ("placement.large", "H100", "what if placement.large=H100: .* must be a GPU type"),
         ("placement.large", "{machine: T4, replica: 2}", "replica"),
         ("placement.small", "T4", "has no timing"),
     ],

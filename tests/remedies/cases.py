@@ -290,13 +290,6 @@ COMMANDS = {
         "--out: exists", files={"../scored.csv": "a\n1\n"}, command=f"{SCORE} --local --certified"
     ),
     "cluster files in the project": Case("is the project folder", command="plan --write 'my project'"),
-    "guarantee in a what-if": Case(
-        "needs a new certificate",
-        command="plan --what-if accuracy=5%",
-        choice="accuracy",
-        keeps="5% of large",
-        rerun="check",
-    ),
     "unknown region": Case("must be regions", command="plan --regions eu-west-1", then="got 'PRICE'"),
 }
 

@@ -17,7 +17,6 @@ from coe.placement.solver.check import check
 from coe.placement.solver.packing import pack_nodes
 from coe.placement.solver.problem import build_problem
 from coe.placement.solver.routers import router_cores, router_vcpus
-from coe.placement.what_if import apply_changes
 from coe.router.scaling import node_bounds
 from coe.types import Prices, Scaling
 from tests.placement.solver.shared_nodes_case import SINGLE_MODEL, cpu, make_plan, make_profiles
@@ -140,13 +139,6 @@ def test_plan_pays_for_all_parts_of_a_machine():
         "box-t4": 1,
         "box-l4": 1,
     }
-
-
-def test_what_if_changes_all_parts_of_a_machine():
-    prices, _ = apply_changes({"box": 0.3, "quota.box": 2}, Prices(offers=PARTS), factories.workload())
-
-    assert [offer.usd_per_hour for offer in prices.offers] == pytest.approx([0.1, 0.2])
-    assert [offer.quota for offer in prices.offers] == [2, 2]
 
 
 def test_unlisted_type_is_rented_only_for_more_routers_than_there_are_nodes():

@@ -108,7 +108,7 @@ def _cells(row: ComparedPlan, measure: str) -> tuple[str, ...]:
     mark = _FORECAST_MARK if row.is_forecast else ""
     saved = "fails" if row.problem else "-"
     if summary.saved_usd_per_month is not None:
-        saved = _signed_dollars(summary.saved_usd_per_month, monthly(row.plan).saved)
+        saved = mark + _signed_dollars(summary.saved_usd_per_month, monthly(row.plan).saved)
 
     accuracy = summary.accuracy
     other_measure = f" {accuracy.name}" if accuracy is not None and accuracy.name != measure else ""

@@ -1,0 +1,293 @@
+"""A what-if is an edit of `coe.yaml` in memory: it costs what the edit does, and leaves no trace."""
+
+import json
+import shutil
+from dataclasses import replace
+
+import numpy as np
+import pytest
+import yaml
+
+import coe
+from benchmarks.planning.check_time import write_project
+from coe.cascade.stand_in_rows import with_stand_in_rows
+from coe.cli.main import run
+from coe.placement.simulator import compiled_engine, verify
+from coe.placement.simulator.memo import SIMULATIONS
+from coe.project.check import upload_notes
+from coe.project.what_if.edits import edited
+from coe.project.what_if.machines import edit_machines
+from tests.support import factories
+
+T4, L4 = "aws/g4dn.xlarge", "aws/g6.xlarge"
+PROMISE = {"accuracy": "within 2% of large", "p99": "2 s", "load": "120/s"}
+
+
+def timings(gpu_factor=1):
+    times_ms = {"small": (4, 3, 200), "large": (60, 30, 3000)}
+    return {
+        name: {"T4": {1: f"{gpu_factor * t4} ms"}, "L4": {1: f"{gpu_factor * l4} ms"}, "core": {1: f"{core} ms"}}
+        for name, (t4, l4, core) in times_ms.items()
+    }
+
+
+def gate(confidence):
+    return [{"ask": ["small"], "answer_if": f"confidence >= {confidence}"}, "large"]
+
+
+SETTINGS = {"timings": timings(), "cascade": gate(0.999), "machines": [{T4: 0.45}, {L4: 0.72}], "promise": PROMISE}
+
+
+def write(folder, **changes):
+    settings = {key: value for key, value in (SETTINGS | changes).items() if value is not None}
+    return write_project(folder, {"small": 0.3, "large": 0.05}, **settings)
+
+
+def rewrite(folder, changes):
+    settings = yaml.safe_load((folder / "coe.yaml").read_text()) | changes
+    (folder / "coe.yaml").write_text(yaml.safe_dump({k: v for k, v in settings.items() if v is not None}))
+    return coe.open(folder)
+
+
+@pytest.fixture(scope="module")
+def checked(tmp_path_factory):
+    folder = write(tmp_path_factory.mktemp("checked"))
+    coe.open(folder).check()
+    return folder
+
+
+@pytest.fixture
+def folder(checked, tmp_path):
+    return shutil.copytree(checked, tmp_path / checked.name)
+
+
+def usd(plan):
+    return coe.monthly(plan).usd
+
+
+def compare(capsys, folder, *what_ifs, options=()):
+    words = [word for what_if in what_ifs for word in ("--what-if", *what_if.split(" & "))]
+    assert run(["plan", str(folder), *words, *options]) == 0
+    return capsys.readouterr().out
+
+
+# --- The same price as the edit ---
+
+CYCLE = {"mean": "40/s", "peak": "120/s"}
+EDITS = [
+    ({"load": "400/s"}, {"promise": PROMISE | {"load": "400/s"}}),
+    ({"load": "2x"}, {"promise": PROMISE | {"load": "240/s"}}),
+    ({"p99": "45 ms"}, {"promise": PROMISE | {"p99": "45 ms"}}),
+    ({"target_utilization": "30%"}, {"promise": PROMISE | {"target_utilization": "30%"}}),
+    ({L4: 2.0}, {"machines": [{T4: 0.45}, {L4: 2.0}]}),
+    ({"T4": 0.1}, {"machines": [{T4: 0.1}, {L4: 0.72}]}),
+    (
+        {f"{L4}-spot": 0.2, "spot": "50%"},
+        {"machines": [{T4: 0.45}, {L4: 0.72}, {f"{L4}-spot": 0.2}], "promise": PROMISE | {"spot": "50%"}},
+    ),
+    ({f"quota.{L4}": 0}, {"machines": [{T4: 0.45}, {L4: {"usd_per_hour": 0.72, "quota": 0}}]}),
+    ({"machines": "[gcp/g2-standard-4]"}, {"machines": ["gcp/g2-standard-4"]}),
+    ({"placement.large": "T4"}, {"placement": {"large": "T4"}}),
+    ({"timings.large.L4.1": "90 ms"}, {"timings": timings() | {"large": timings()["large"] | {"L4": {1: "90 ms"}}}}),
+    ({"gpu_time": "2x"}, {"timings": timings(gpu_factor=2)}),
+    ({"monitoring": "shadow"}, {"monitoring": "shadow"}),
+    ({"cascade": "[large]"}, {"cascade": ["large"]}),
+    ({"load": CYCLE, "service.scaling": True}, {"promise": PROMISE | {"load": CYCLE}, "service": {"scaling": True}}),
+]
+
+
+@pytest.mark.slow
+@pytest.mark.parametrize(("what_if", "edit"), EDITS, ids=[" ".join(what_if) for what_if, _ in EDITS])
+def test_a_what_if_costs_what_the_same_edit_of_the_file_does(folder, what_if, edit):
+    project = coe.open(folder)
+    before, imagined = project.plan(), project.plan(what_if=what_if)
+    written = rewrite(folder, edit).plan()
+
+    assert (usd(imagined), imagined.node_counts) == (usd(written), written.node_counts)
+    assert usd(imagined) != usd(before)
+
+
+@pytest.mark.slow
+def test_twice_the_escalations_double_the_share_and_leave_the_baseline(folder):
+    project = rewrite(folder, {"cascade": gate(0.9)})
+    now, doubled = project.plan(), project.plan(what_if={"escalated": "2x"})
+
+    assert doubled.stats.reach[1] == pytest.approx(2 * now.stats.reach[1], abs=0.01)
+    assert usd(doubled) > usd(now)
+    assert coe.monthly(doubled).single_usd == coe.monthly(now).single_usd
+
+
+# --- The error budget ---
+
+
+def stored_files(folder):
+    paths = [path for path in folder.rglob("*") if path.is_file() and path.suffix != ".pyc"]
+    return {path: path.read_bytes() for path in paths if path.name not in ("simulations.json", "made.json")}
+
+
+@pytest.mark.slow
+@pytest.mark.parametrize("what_if", [{"accuracy": "5%"}, {"cascade": None}, {"cascade": gate(0.9)}], ids=str)
+def test_a_what_if_that_needs_a_test_changes_no_file_and_has_no_certificate(folder, what_if):
+    project = coe.open(folder)
+    project.check()
+    before = stored_files(folder)
+
+    plan = project.plan(what_if=what_if)
+
+    assert plan.cascade.certificate is None
+    assert stored_files(folder) == before
+
+
+@pytest.mark.slow
+def test_a_forecast_does_not_depend_on_the_certification_rows(folder, monkeypatch):
+    project = coe.open(folder)
+    honest = project.plan(what_if={"cascade": None})
+
+    table = project.stages.predictions.table()
+    flipped = replace(table, labels=table.labels ^ (table.splits == "certification"))
+    monkeypatch.setattr(type(project.stages.predictions), "table", lambda _: flipped)
+    with_flipped_labels = project.plan(what_if={"cascade": None})
+
+    assert len(honest.cascade.tiers) == 2
+    assert (with_flipped_labels.cascade, with_flipped_labels.stats) == (honest.cascade, honest.stats)
+
+
+def test_stand_ins_keep_the_size_of_each_split_and_every_other_row():
+    table = factories.table(n=900)
+    is_kept = table.splits != "certification"
+
+    rehearsal = with_stand_in_rows(table)
+
+    assert np.array_equal(rehearsal.splits, table.splits)
+    assert np.array_equal(rehearsal.labels[is_kept], table.labels[is_kept])
+    assert not np.array_equal(rehearsal.labels, table.labels)
+
+
+# --- The comparison ---
+
+
+@pytest.mark.slow
+def test_the_table_the_json_and_the_page_have_the_same_rows(folder, tmp_path, capsys):
+    what_ifs = ("cascade=null", "load=2x & L4=0.50", "p99=1 ms", "cascade=[small]")
+    lines = compare(capsys, folder, *what_ifs, options=["--html", str(tmp_path / "options.html")]).splitlines()
+    rows = json.loads(compare(capsys, folder, *what_ifs, options=["--json"]))
+    page = (tmp_path / "options.html").read_text()
+
+    now, searched, doubled, impossible, failing = rows
+    assert [row["name"] for row in rows] == ["now", "cascade=null", "load=2x, L4=0.50", "p99=1 ms", "cascade=[small]"]
+    assert [row["is_forecast"] for row in (now, searched, doubled, failing)] == [False, True, False, True]
+    assert impossible["plan"] is None
+    assert "would not be certified" in failing["problem"]
+
+    for row in (now, searched, doubled):
+        cost = f"${usd(coe.Plan.model_validate(row['plan'])):,.0f}"
+        line = next(line for line in lines if line.lstrip().startswith(row["name"]))
+        assert (f"~{cost}" in line) == row["is_forecast"]
+        assert cost in line
+        assert cost in page
+    assert "fails" in next(line for line in lines if line.lstrip().startswith("cascade=[small]"))
+    assert "Cheapest: cascade=null" in page
+    assert "<svg" in page
+
+
+# --- What the check names unasked ---
+
+
+@pytest.mark.slow
+def test_the_check_names_a_much_cheaper_searched_cascade_at_the_price_of_its_what_if(folder):
+    project = coe.open(folder)
+    opening = " ".join(str(project.check()).split("\n\n")[0].split())
+
+    assert f"A searched cascade would cost about ${usd(project.plan(what_if={'cascade': None})):,.0f}" in opening
+    assert len(coe.read(folder / ".coe" / "looks.yaml").questions) == 1
+
+
+@pytest.mark.slow
+def test_a_cascade_that_fails_its_test_opens_without_a_saving(tmp_path):
+    first_line = str(coe.open(write(tmp_path, cascade=gate(0.51))).check()).splitlines()[0]
+
+    assert first_line.startswith("Not certified")
+    assert "saved" not in first_line
+
+
+@pytest.mark.slow
+def test_the_check_warns_of_the_upload_limit(folder, monkeypatch):
+    assert "upload_too_large" not in [note.code for note in coe.open(folder).check().notes]
+
+    monkeypatch.setattr(upload_notes, "MAX_BYTES", 100)
+    assert "upload_too_large" in [note.code for note in coe.open(folder).check().notes]
+
+
+# --- Stored simulations ---
+
+
+@pytest.mark.slow
+def test_a_later_command_repeats_no_simulation(folder, monkeypatch):
+    runs = []
+
+    def counted(*arguments):
+        runs.append(None)
+        return compiled_engine.run_totals(*arguments)
+
+    monkeypatch.setattr(verify, "run_totals", counted)
+    monkeypatch.setattr(SIMULATIONS, "_results", {})
+    first = coe.open(folder).plan(what_if={"load": "777/s"})
+    simulated = len(runs)
+
+    monkeypatch.setattr(SIMULATIONS, "_results", {})
+    again = coe.open(folder).plan(what_if={"load": "777/s"})
+
+    assert len(runs) == simulated > 0
+    assert again.placements == first.placements
+
+
+# --- Reading the changes ---
+
+
+def settings_after(folder, changes):
+    project = coe.open(folder)
+    return edited(project, changes, lambda: coe.machines([T4, L4]).offers)[0].file
+
+
+def test_a_quota_of_a_family_keeps_its_unit():
+    keys = {"machines": [T4, L4], "quotas": {"aws/g*": "4 GPUs"}}
+    edit_machines(keys, "quota.aws/g*", 5, coe.machines(keys["machines"], quotas=keys["quotas"]).offers)
+
+    assert keys["quotas"] == {"aws/g*": "5 GPUs"}
+
+
+def test_the_price_of_a_gpu_type_applies_to_each_device():
+    keys = {"machines": [L4, "aws/g6.12xlarge"]}
+    edit_machines(keys, "L4", 0.5, coe.machines(keys["machines"]).offers)
+
+    assert [offer.usd_per_hour for offer in coe.machines(keys["machines"]).offers] == [0.5, 2.0]
+
+
+def test_another_percentile_replaces_the_slo(tmp_path):
+    imagined = settings_after(write(tmp_path), {"p50": "20 ms"})
+    promise = {"accuracy": PROMISE["accuracy"], "load": PROMISE["load"], "p50": "20 ms"}
+
+    assert imagined.promise == rewrite(tmp_path, {"promise": promise}).file.promise
+
+
+def test_a_bare_limit_keeps_the_reference_model(tmp_path):
+    imagined = settings_after(write(tmp_path), {"accuracy": "5%"})
+
+    assert imagined.promise == rewrite(tmp_path, {"promise": PROMISE | {"accuracy": "within 5% of large"}}).file.promise
+
+
+@pytest.mark.parametrize(
+    ("changes", "message"),
+    [
+        ({"lod": "5/s"}, "did you mean 'load'"),
+        ({"load": "fast"}, "load"),
+        ({"service.scalng": "true"}, "did you mean 'scaling'"),
+        ({"L4": "cheap"}, "must be a number"),
+        ({"gpu_time": "slow"}, "write gpu_time=2x"),
+        ({"precision": "float16"}, "write large.precision=float16"),
+        ({"cascade": "[small, lage]"}, "lage"),
+    ],
+)
+def test_an_invalid_change_gets_the_error_of_the_file(tmp_path, changes, message):
+    with pytest.raises(coe.InvalidInput, match=message):
+        settings_after(write(tmp_path), changes)
