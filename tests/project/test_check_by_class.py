@@ -83,6 +83,8 @@ def test_remedy_serves_the_rejected_model_and_reports_its_recall(folder: Path) -
 
 
 def test_requirement_met_only_by_a_rejected_model_fails_with_the_reason(folder: Path) -> None:
+    coe.open(folder).check()
+
     with pytest.raises(
         Infeasible, match="nothing cheaper that preserves the recall of every class could be certified. Rejected: never"
     ):

@@ -123,15 +123,24 @@ def _cells(row: ComparedPlan, measure: str) -> tuple[str, ...]:
 
 
 def _notes(rows: Sequence[ComparedPlan]) -> Iterator[str]:
-    """Yield each row's cascade if it is not the first one's, its problem, and the meaning of the mark."""
-    cascades = [row.plan and row.plan.cascade.in_words for row in rows]
-    for number, (row, cascade) in enumerate(zip(rows, cascades, strict=True)):
-        is_new = cascade is not None and (number == 0 or cascade != cascades[0])
-        if sentences := " ".join(filter(None, [f"{cascade}." if is_new else "", row.problem])):
-            yield f"{row.name}: {sentences}"
+    """Yield each row's cascade and baseline unless they are the first row's, its problem, and the mark's meaning."""
+    first = _descriptions(rows[0])
+    for row in rows:
+        sentences = [sentence for sentence in _descriptions(row) if row is rows[0] or sentence not in first]
+        if text := " ".join([*sentences, row.problem]).strip():
+            yield f"{row.name}: {text}"
 
     if any(row.is_forecast for row in rows):
         yield _FORECAST_NOTE
+
+
+def _descriptions(row: ComparedPlan) -> list[str]:
+    if row.plan is None or row.summary is None:
+        return []
+
+    cascade = f"{row.plan.cascade.in_words}."
+    baseline = monthly(row.plan).single_in_words
+    return [cascade] if row.summary.baseline is None else [cascade, f"The baseline is {baseline}."]
 
 
 def _plot(rows: Sequence[ComparedPlan]) -> str:
