@@ -10,6 +10,7 @@ its libraries, and to run the models if it has to.
 from __future__ import annotations
 
 import argparse
+import compileall
 import os
 import resource
 import shutil
@@ -137,6 +138,17 @@ def cpu_seconds(step: Step, folder: Path, checkout: Path) -> float:
     return after.ru_utime + after.ru_stime - before.ru_utime - before.ru_stime
 
 
+def warm_up(checkout: Path) -> None:
+    """Compile a checkout's modules, search and simulator, which an installation does only once."""
+    compileall.compile_dir(checkout / "coe", quiet=1)
+
+    with tempfile.TemporaryDirectory() as scratch:
+        project = Path(scratch, "project")
+        write_project(project, rows=600)
+        for name in ("first coe check", "coe simulate", "CascadeClassifier.fit"):
+            cpu_seconds(STEPS[name], project, checkout)
+
+
 def measure(rows: int, checkouts: list[Path], names: list[str]) -> list[dict[str, object]]:
     """Return a row for each step. The checkouts take turns, each in its own copy of the project."""
     with tempfile.TemporaryDirectory() as scratch:
@@ -164,6 +176,9 @@ def main() -> None:
     args = parser.parse_args()
 
     checkouts = [ROOT, *([] if args.against is None else [args.against.resolve()])]
+    for checkout in checkouts:
+        warm_up(checkout)
+
     results = [result for rows in args.rows for result in measure(rows, checkouts, args.only)]
     publish("CPU time of commands", results, args.json)
 
