@@ -29,6 +29,7 @@ from sklearn.linear_model import LogisticRegression
 from sklearn.neural_network import MLPClassifier
 
 from benchmarks.figures import publish
+from coe.errors import GateExceeded
 
 ROOT = Path(__file__).parents[2]
 TRAINING_ROWS = 4_000
@@ -131,7 +132,7 @@ def cpu_seconds(step: Step, folder: Path, checkout: Path) -> float:
     )
     after = resource.getrusage(resource.RUSAGE_CHILDREN)
 
-    if done.returncode:
+    if done.returncode not in (0, GateExceeded.exit_code):  # a short simulation may miss the SLO
         raise RuntimeError(f"{step.arguments} has failed in {checkout}:\n{done.stderr}")
     if step.times_itself:
         return float(done.stdout.split()[-1])
