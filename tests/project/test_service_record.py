@@ -116,7 +116,7 @@ def test_a_release_that_ray_serve_deploys_later_is_recorded_only_if_it_runs(shop
 
     cluster.failure = None
     other = clone(shop)
-    up(other, "--rollback")
+    up(other, "--rollback", "--name", "shop")  # none of this clone's models has ever run
     assert (served_notes(cluster), numbers(other)) == ("good", [1, 2])
 
 

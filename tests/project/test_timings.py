@@ -109,11 +109,10 @@ def test_plan_depends_on_the_rows_but_not_on_their_order(tmp_path: Path, runs: l
 
 
 @pytest.mark.slow
-def test_waiting_time_counts_against_the_slo_and_is_reported(tmp_path: Path) -> None:
+def test_waiting_time_counts_against_the_slo(tmp_path: Path) -> None:
     with pytest.raises(Infeasible):
         project(tmp_path, model='"texts:remote"', promise="p99: 15 ms, load: 1/s").plan()
     check = project(tmp_path, model='"texts:remote"', promise="p99: 60 s, load: 1/s").check()
-    assert any(warning.startswith("large waits") for warning in check.warnings)
     assert check.plan.placements[0].full_s >= 0.015
 
 

@@ -249,6 +249,10 @@ def test_two_routers_on_one_node_share_the_traffic_and_outlive_each_other(
     def recorded_answers() -> int:
         return sum(isinstance(record, Answer) for record in read_ledger(tmp_path).records)
 
+    def routers_with_answers() -> int:
+        files = [read_ledger(path).records for path in tmp_path.rglob("*.jsonl*")]
+        return sum(any(isinstance(record, Answer) for record in records) for records in files)
+
     with deployed(config), httpx.Client(base_url=f"http://127.0.0.1:{ports.http}", timeout=60) as client:
         deployments = get_serve_client().get_serve_details()["applications"][APPLICATION]["deployments"]
         first, second = deployments[ROUTER]["replicas"]
@@ -256,10 +260,14 @@ def test_two_routers_on_one_node_share_the_traffic_and_outlive_each_other(
 
         wait_until(lambda: len({client.get("/live.json").json()["router"] for _ in range(8)}) == 2)
         wait_until(is_ready)
-        ask(40)
-        wait_until(lambda: recorded_answers() >= 40)
-        files = [read_ledger(path).records for path in tmp_path.rglob("*.jsonl*")]
-        assert [any(isinstance(record, Answer) for record in records) for records in files] == [True, True]
+
+        # On a busy machine, the proxy may prefer one router for a while.
+        asked = 0
+        while routers_with_answers() < 2 and asked < 1000:
+            ask(40)
+            asked += 40
+            wait_until(lambda asked=asked: recorded_answers() >= asked)
+        assert routers_with_answers() == 2
 
         # A query that reaches the dying router is lost with its connection. All later ones must be answered.
         psutil.Process(first["pid"]).kill()
@@ -267,4 +275,4 @@ def test_two_routers_on_one_node_share_the_traffic_and_outlive_each_other(
         wait_until(is_ready)
         ask(20)
 
-    assert recorded_answers() == 60
+    assert recorded_answers() == asked + 20

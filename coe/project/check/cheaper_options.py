@@ -51,12 +51,11 @@ def searched_cascade_notes(
             if usd > (1 - MIN_SAVING) * usd_to_beat:
                 return
 
-            status = "estimated, and not yet certified" if variant.is_forecast else "certified"
+            status = "not yet certified" if variant.is_forecast else "certified"
             compare = Command("plan", "--what-if", *(f"{key}=null" for key in keys))
             yield Note(
                 "cheaper_option",
-                f"A searched cascade would cost about {dollars(usd)}: {searched.cascade.in_words} ({status}). "
-                f"To compare them: {compare}",
+                f"A searched cascade would cost about {dollars(usd)} ({status}): {compare}",
                 saved_usd=monthly(plan).usd - usd,
             )
 
