@@ -63,7 +63,7 @@ def main() -> None:
 
 def _start_worker(checkout: Path) -> Worker:
     environment = os.environ | {"PYTHONPATH": str(checkout), "OMP_NUM_THREADS": "1"}
-    command = [sys.executable, "-P", seed_prices.__file__]
+    command = [sys.executable, "-P", "-m", seed_prices.__name__]  # the checkout's own, with its module names
     worker = subprocess.Popen(command, env=environment, stdin=subprocess.PIPE, stdout=subprocess.PIPE, text=True)
 
     _ask(worker, Job(seed=0, is_baseline=False, is_autoscaled=False, profiles=None, traces=[]))  # loads the simulator
