@@ -441,7 +441,7 @@ def _usd(value: float | None) -> str:
 
 
 def reason_lines(plan: Plan, price: Callable[[float], str]) -> list[str]:
-    """Why this plan was chosen. `price` formats an amount in dollars per hour."""
+    """Return the reasons for a plan's choices. `price` formats an amount in dollars per hour."""
     solver = plan.solver
     cascades = "this cascade" if solver.candidates == 1 else f"any of the {solver.candidates} candidate cascades"
     optimality = f"No placement of {cascades} costs less on these instance types."
