@@ -163,6 +163,13 @@ def test_stand_ins_keep_the_size_of_each_split_and_every_other_row():
     assert not np.array_equal(rehearsal.labels, table.labels)
 
 
+def test_stand_ins_do_not_depend_on_the_labels_that_they_replace():
+    table = factories.table(n=900)
+    relabeled = replace(table, labels=np.where(table.splits == "certification", 0, table.labels))
+
+    assert np.array_equal(with_stand_in_rows(relabeled).labels, with_stand_in_rows(table).labels)
+
+
 # --- The comparison ---
 
 
@@ -261,6 +268,28 @@ def test_the_price_of_a_gpu_type_applies_to_each_device():
     edit_machines(keys, "L4", 0.5, coe.machines(keys["machines"]).offers)
 
     assert [offer.usd_per_hour for offer in coe.machines(keys["machines"]).offers] == [0.5, 2.0]
+
+
+def test_a_price_and_a_quota_apply_to_all_parts_of_a_machine():
+    box = {"vcpus": 16, "memory_gib": 64, "usd_per_hour": 0.9, "accelerators": {"T4": 1, "L4": 2}}
+    keys = {"machines": [{"box": box}]}
+    offers = coe.machines(keys["machines"]).offers
+
+    edit_machines(keys, "box", 0.3, offers)
+    edit_machines(keys, "quota.box", 2, offers)
+
+    parts = coe.machines(keys["machines"]).offers
+    assert [part.usd_per_hour for part in parts] == pytest.approx([0.1, 0.2])
+    assert [part.quota for part in parts] == [2, 2]
+
+
+@pytest.mark.parametrize(("usd", "message"), [(-1, "greater than or equal to 0"), (float("inf"), "finite number")])
+def test_an_impossible_price_is_refused(usd, message):
+    keys = {"machines": [L4]}
+    edit_machines(keys, "L4", usd, coe.machines([L4]).offers)
+
+    with pytest.raises(coe.InvalidInput, match=message):
+        list(coe.machines(keys["machines"]).offers)
 
 
 def test_another_percentile_replaces_the_slo(tmp_path):
