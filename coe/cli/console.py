@@ -28,6 +28,7 @@ from typer.core import TyperCommand
 from coe.errors import InvalidInput, Problem, command_folder
 from coe.io.storage import files
 from coe.project.progress import Activity, Announcement, UnevenStep
+from coe.utils.escapes import escape_controls
 
 
 @dataclass
@@ -132,12 +133,12 @@ def set_project(folder: Path) -> None:
 def say(text: str) -> None:
     """A message for people, on stderr."""
     if not settings.quiet:
-        print(text, file=sys.stderr)
+        print(escape_controls(text), file=sys.stderr)
 
 
 def show(text: str) -> None:
     """A result on standard output. A terminal gets it in its own width; a file or another program as it is."""
-    text = text.rstrip("\n")
+    text = escape_controls(text.rstrip("\n"))
     if sys.stdout.isatty():
         text = for_terminal(text, shutil.get_terminal_size().columns, bold=settings.color)
     print(text)

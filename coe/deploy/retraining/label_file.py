@@ -13,6 +13,7 @@ from coe.io.data.table import Table
 from coe.io.data.table_files import read_table
 from coe.types import Pool
 from coe.types.label_sets import set_name
+from coe.utils.escapes import escape_controls, unescape_cell
 
 ID_COLUMNS = ("id", "query_id", "item")
 LABEL_COLUMNS = ("label", "labels")
@@ -73,11 +74,14 @@ def _read(path: Path, name_of: Callable[[object, str], str]) -> dict[str, str]:
 
 
 def _match(text: str, names: Sequence[str], index_of: Mapping[str, int], where: str) -> str:
-    index = index_of.get(text, index_of.get(folded(text)))
-    if index is None:
-        remedy = did_you_mean(text, names) or "leave it empty if it is unknown"
-        raise InvalidInput(Problem(where, f"label must be one of {listed(names)}", text, remedy))
-    return names[index]
+    """Return the class that a label names, also in the escaped spelling that `coe report` prints."""
+    unescaped = unescape_cell(text)
+    for spelling in (text, unescaped, folded(text), folded(unescaped)):
+        if spelling in index_of:
+            return names[index_of[spelling]]
+
+    remedy = did_you_mean(text, names) or "leave it empty if it is unknown"
+    raise InvalidInput(Problem(where, f"label must be one of {listed(names)}", text, remedy))
 
 
 def _find_column(path: Path, table: Table, names: Sequence[str]) -> str:
@@ -98,6 +102,7 @@ def _spellings(classes: Sequence[str]) -> dict[str, int]:
 
     # pandas writes an integer column with missing values as 1.0.
     index_of |= {f"{name}.0": index for index, name in enumerate(classes) if name.lstrip("-").isdecimal()}
+    index_of |= {escape_controls(name): index for index, name in enumerate(classes)}
     return index_of | {name: index for index, name in enumerate(classes)}
 
 
