@@ -336,3 +336,22 @@ def test_an_exported_sample_keeps_the_time_order(tmp_path: Path) -> None:
 
     path, keys = write_sample(tmp_path / "export", sample, ["a", "b"] * 10, time="sent")
     assert list(read_data(path, time=keys["time"]).blocks) == [-1] * 10 + list(range(10))
+
+
+def test_labels_of_the_differing_queries_judge_a_shadow(tmp_path: Path) -> None:
+    project = write_project(tmp_path, scores(4000), ACCURACY, "monitoring: shadow\n")
+    traffic = scores(2000, noise=0.8)
+    service = VirtualService(project, speedup=ROOMY)
+    service.send(traffic)
+    service.stop()
+
+    # The large model is always right.
+    rows = list(csv.DictReader(io.StringIO(run(tmp_path, "report", "--differing").stdout)))
+    labels = "".join(f"{row['id']},{row['last_tier_answer']}\n" for row in rows)
+    (tmp_path / "labels.csv").write_text("id,label\n" + labels)
+
+    assert run(tmp_path, "report", "--labels", "labels.csv").stdout.startswith("The limit is shown to FAIL")
+    report = run(tmp_path, "report", "--labels", "labels.csv", "--json").json()
+    low, high = report["live_accuracy"]["shadow"]["bounds"]["excess"]
+    assert 0.02 < low < len(rows) / len(traffic) < high
+    assert (report["promises"][1]["name"], report["promises"][1]["kept"]) == ("accuracy", False)

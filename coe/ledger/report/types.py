@@ -427,6 +427,33 @@ class LiveClass(FrozenModel):
     """The lowest and the highest precision that the missing labels allow. None if no answer has the class."""
 
 
+class ShadowAccuracy(FrozenModel):
+    """What late labels show about a cascade in shadow mode. Its bounds hold at all times simultaneously."""
+
+    claim: Claim
+    limit: float | None
+    holds: bool | None
+    """None until the bounds of `claim` are on one side of `limit`."""
+    more_labels: Count | None
+    """A forecast of the labels that a verdict still needs. None with a verdict, or if none is in reach."""
+    more_queries: Count | None
+    """The same for the shadowed queries."""
+    queries: Count
+    """The shadowed queries that the ledger has recorded individually."""
+    judged: Count
+    """The earliest of them, on which `bounds`, `differing` and `labeled_differing` rest."""
+    differing: Count
+    labeled_differing: Count
+    labeled: Count
+    cascade_correct: Count
+    reference_correct: Count
+    bounds: dict[Claim, tuple[float, float]]
+    """The bounds on each claim's risk. That of `excess` is the reference model's accuracy minus the cascade's."""
+    live_labeled: Count
+    """The labeled queries that got the cascade's answer, which are not shadowed."""
+    live_correct: Count
+
+
 class LiveAccuracy(FrozenModel):
     """The accuracy from late labels. Each interval holds with confidence 1 - delta, whatever the missing labels are."""
 
@@ -450,6 +477,8 @@ class LiveAccuracy(FrozenModel):
     """Bounds on the share of queries that only the reference model answers correctly."""
     delta: float
     classes: tuple[LiveClass, ...] = ()
+    shadow: ShadowAccuracy | None = None
+    """None outside shadow mode. Otherwise, `says` begins with its verdict."""
     says: tuple[str, ...] = ()
 
 

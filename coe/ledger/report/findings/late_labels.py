@@ -16,10 +16,17 @@ from dataclasses import dataclass
 
 from coe.cost import formatting
 from coe.ledger.report.findings.late_recall import LiveClassCounts
+from coe.ledger.report.findings.late_shadow import (
+    difference_text,
+    is_within,
+    observed_text,
+    range_text,
+    shadow_sentences,
+)
 from coe.ledger.report.sums.audits import LOST_OUTCOMES
 from coe.ledger.report.types import LiveAccuracy, PromiseResult, Report
 from coe.router.audits import audit_dependence
-from coe.types import MISSING_VOTE, Plan
+from coe.types import MISSING_VOTE, Claim, Plan
 from coe.types.records import Answer, Audit, Auditing, Record
 
 DELTA = 0.05
@@ -178,7 +185,8 @@ def with_live_accuracy(
 ) -> Report:
     """Return a report with the labels' results, also in its list of objectives."""
     by_class = by_class or LiveClassCounts({})
-    says = (*by_class.sentences(), *_sentences(accuracy, plan.workload.reference))
+    of_shadow = () if accuracy.shadow is None else shadow_sentences(accuracy.shadow, plan, accuracy.delta)
+    says = (*of_shadow, *by_class.sentences(), *_sentences(accuracy, plan.workload.reference))
     accuracy = accuracy.model_copy(update={"classes": by_class.classes(), "says": says})
     promises = tuple(_judged(promise, plan, accuracy) for promise in report.promises)
     return report.model_copy(update={"live_accuracy": accuracy, "promises": promises})
@@ -187,6 +195,7 @@ def with_live_accuracy(
 def _judged(promise: PromiseResult, plan: Plan, accuracy: LiveAccuracy) -> PromiseResult:
     """Return an objective with what the labels show, if they concern it."""
     certificate = plan.cascade.certificate
+    claim: Claim
     if promise.name == "accuracy":
         claim = "excess"
         limit = plan.workload.max_accuracy_loss
@@ -198,19 +207,16 @@ def _judged(promise: PromiseResult, plan: Plan, accuracy: LiveAccuracy) -> Promi
 
     errors = (1 - accuracy.high, 1 - accuracy.low)
     bounds = {"excess": accuracy.loss, "loss": accuracy.gross_loss, "error": errors}.get(claim)
+    if accuracy.shadow is not None:
+        bounds = accuracy.shadow.bounds[claim]
     if bounds is None:
         return promise.model_copy(update={"observed": f"no audits by {plan.workload.reference}"})
 
-    if claim == "error":
-        observed = f"{_range(accuracy.low, accuracy.high)} accurate"
-    else:
-        observed = _difference(bounds) if claim == "excess" else _range(*bounds)
-
-    kept = None
-    if bounds[0] > limit:
-        kept = False
-    elif bounds[1] <= limit:
-        kept = True
+    observed = observed_text(bounds, claim) + ("" if accuracy.shadow is None else " in shadow mode")
+    kept = is_within(bounds, limit)
+    if kept and promise.name == "certificate" and certificate is not None and certificate.classes:
+        observed += "; single classes are not judged"
+        kept = None
     return promise.model_copy(update={"observed": observed, "kept": kept})
 
 
@@ -227,9 +233,13 @@ def _sentences(accuracy: LiveAccuracy, reference: str) -> Iterator[str]:
     if accuracy.unmatched_labels:
         yield f"{accuracy.unmatched_labels:,} labels match no recorded answer of this plan."
 
+    if accuracy.shadow is not None:
+        yield "Recall and precision are those of the answers that clients got."
+        return
+
     basis = "all answers" if accuracy.sampled is None else f"the {accuracy.sampled:,} answers in the sample of inputs"
     yield (
-        f"Accuracy: {_range(accuracy.low, accuracy.high)}, from {basis}. Intervals have "
+        f"Accuracy: {range_text(accuracy.low, accuracy.high)}, from {basis}. Intervals have "
         f"{formatting.percent(1 - accuracy.delta, 0)} confidence, whatever the missing labels are."
     )
 
@@ -237,14 +247,6 @@ def _sentences(accuracy: LiveAccuracy, reference: str) -> Iterator[str]:
         yield f"The difference from {reference} is unknown, because no audits compare the clients' answers with it."
     else:
         yield (
-            f"Compared with {reference}: {_difference(accuracy.loss)}. {accuracy.labeled_differing:,} of the "
+            f"Compared with {reference}: {difference_text(accuracy.loss)}. {accuracy.labeled_differing:,} of the "
             f"{accuracy.differing:,} audited queries that differ have a label."
         )
-
-
-def _range(low: float, high: float) -> str:
-    return f"{formatting.percent(low)} to {formatting.percent(high)}"
-
-
-def _difference(loss: Interval) -> str:
-    return f"{-100 * loss[1]:+.2f} to {-100 * loss[0]:+.2f} points"

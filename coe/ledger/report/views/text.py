@@ -38,10 +38,16 @@ def render_text(report: Report) -> str:
 
 
 def _summary_paragraphs(report: Report) -> list[list[str]]:
-    opening = [_wrap_all(report.shortfall), _wrap_all(report.verdict)]
+    opening = [_wrap_all(_shadow_verdict(report)), _wrap_all(report.shortfall), _wrap_all(report.verdict)]
     if report.summary is None:
         return opening
     return [*opening, [*summary_lines(report.summary), *_wrapped(report.summary.guarantee)]]
+
+
+def _shadow_verdict(report: Report) -> tuple[str, ...]:
+    """Return the sentence in which labels judge a cascade in shadow mode, if there is one."""
+    accuracy = report.live_accuracy
+    return () if accuracy is None or accuracy.shadow is None else accuracy.says[:1]
 
 
 def _period(report: Report) -> str:
@@ -73,7 +79,7 @@ def _other_findings(report: Report) -> Iterator[str]:
     if report.audits is not None:
         yield f"{report.audits.says}."
     if report.live_accuracy is not None:
-        yield from report.live_accuracy.says
+        yield from report.live_accuracy.says[len(_shadow_verdict(report)) :]
 
     if other_usd := sum(line.usd or 0.0 for line in report.cloud_lines):
         at_least = "at least " if any(line.usd is None for line in report.cloud_lines) else ""

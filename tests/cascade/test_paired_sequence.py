@@ -1,0 +1,65 @@
+"""The confidence sequence for the excess error: its coverage under repeated looks, and its width."""
+
+from __future__ import annotations
+
+import numpy as np
+import pytest
+
+from coe.cascade.paired_sequence import PairedOutcomes
+
+DELTA = 0.2
+LOOKS = np.unique(np.geomspace(20, 20_000, 15).astype(int))
+
+
+def draw_looks(rng: np.random.Generator, loss: float, gain: float, group_size: int = 1) -> list[PairedOutcomes]:
+    """Return the counts of one stream at each look. All queries of a group have the same outcome."""
+    steps = rng.multinomial(np.diff(LOOKS, prepend=0), [loss, gain, 1 - loss - gain])
+    totals = group_size * steps.cumsum(axis=0)
+    return [PairedOutcomes(int(row.sum()), int(row[0]), int(row[1])) for row in totals]
+
+
+def covers(interval: tuple[float, float], excess: float) -> bool:
+    return interval[0] <= excess <= interval[1]
+
+
+def normal_interval(outcomes: PairedOutcomes) -> tuple[float, float]:
+    """Return the fixed-sample interval with the confidence 1 - DELTA."""
+    mean = (outcomes.losses - outcomes.gains) / outcomes.queries
+    variance = (outcomes.losses + outcomes.gains) / outcomes.queries - mean**2
+    margin = 1.2816 * np.sqrt(variance / outcomes.queries)
+    return mean - margin, mean + margin
+
+
+@pytest.mark.parametrize(("loss", "gain", "group_size"), [(0.02, 0.0, 1), (0.1, 0.12, 1), (0.03, 0.01, 20)])
+def test_repeated_looks_keep_the_coverage_that_a_fixed_interval_loses(
+    loss: float, gain: float, group_size: int
+) -> None:
+    rng = np.random.default_rng(0)
+    streams = [draw_looks(rng, loss, gain, group_size) for _ in range(40)]
+
+    covered = [all(covers(look.interval(DELTA, group_size), loss - gain) for look in looks) for looks in streams]
+    covered_by_fixed = [all(covers(normal_interval(look), loss - gain) for look in looks) for looks in streams]
+
+    assert np.mean(covered) >= 1 - DELTA
+    assert np.mean(covered_by_fixed) < 0.5
+
+
+def test_the_interval_is_less_than_three_times_as_wide_as_a_fixed_one() -> None:
+    outcomes = PairedOutcomes(queries=5000, losses=100, gains=60)
+    low, high = outcomes.interval(DELTA)
+    fixed_low, fixed_high = normal_interval(outcomes)
+
+    assert low < fixed_low < fixed_high < high
+    assert high - low < 3 * (fixed_high - fixed_low)
+
+
+@pytest.mark.parametrize(("losses", "gains"), [(30, 0), (0, 30), (0, 0), (12, 9)])
+def test_missing_labels_allow_for_whatever_they_are(losses: int, gains: int) -> None:
+    low, high = PairedOutcomes(1000, 10, 5, possible_losses=30, possible_gains=30).interval(DELTA)
+    complete_low, complete_high = PairedOutcomes(1000, 10 + losses, 5 + gains).interval(DELTA)
+
+    assert low <= complete_low < complete_high <= high
+
+
+def test_no_queries_bound_nothing() -> None:
+    assert PairedOutcomes(0, 0).interval(DELTA) == (-1.0, 1.0)
