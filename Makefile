@@ -16,7 +16,7 @@ setup: .venv/dev
 demo: .venv/demo
 	@$(BIN)/python deployments/digits/demo.py
 
-# Run the README's example: plan a cascade for GPUs, and serve it on CPUs. Takes SENTENCES=folder, like demo-text.
+# Plan a cascade before BART for GPUs, and serve it on CPUs. Takes SENTENCES=folder, like demo-text.
 demo-zero-shot: .venv/demo-text
 	@$(BIN)/python deployments/zero-shot/demo.py $(if $(SENTENCES),--sentences "$(SENTENCES)")
 

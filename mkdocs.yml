@@ -39,7 +39,6 @@ markdown_extensions:
 validation: {links: {anchors: warn}}
 nav:
   - coe: README.md
-  - quickstart.md
   - Manual:
       - manual/serve.md
       - manual/savings.md
@@ -48,62 +47,53 @@ nav:
       - manual/placement.md
       - manual/deploy.md
       - manual/bill.md
-  - Guides:
-      - Models:
-          - first-cascade.md
-          - distillation.md
-          - retraining.md
-          - pytorch.md
-          - serve-deployments.md
-          - accuracy-guarantee.md
-      - Hardware:
-          - gpus.md
-          - load.md
-          - autoscaling.md
-          - cluster-files.md
-          - on-premises.md
-          - edge.md
-      - Operations:
-          - deploy.md
-          - ray-versions.md
-          - updates.md
-          - services.md
-          - monitoring.md
-          - cost-reports.md
-          - replanning.md
-          - high-availability.md
-          - security.md
-          - troubleshooting.md
-  - Reference:
-      - Interfaces:
-          - reference.md
-          - placement.md
-          - python-api.md
-          - http-grpc-apis.md
-          - extending.md
-      - Models and data:
-          - formats.md
-          - images.md
-          - hugging-face.md
-          - prompted-models.md
-          - expensive-models.md
-          - multi-label.md
-      - Methods:
-          - certification.md
-          - cost-model.md
-          - papers.md
-          - benchmarks.md
-      - Records and releases:
-          - ledger.md
-          - cost-allocation.md
-          - projects.md
-          - compatibility.md
+  - Models:
+      - models/scikit-learn.md
+      - models/formats.md
+      - models/distillation.md
+      - models/pytorch.md
+      - models/hugging-face.md
+      - models/images.md
+      - models/multi-label.md
+      - models/language-models.md
+      - models/prompted-models.md
+      - models/serve-deployments.md
+  - Accuracy:
+      - accuracy/guarantee.md
+      - accuracy/monitoring.md
+      - accuracy/retraining.md
+  - Planning and cost:
+      - planning/placement.md
+      - planning/compare.md
+      - planning/prices.md
+      - planning/gpus.md
+      - planning/own-hardware.md
+      - planning/edge.md
+      - planning/load.md
+      - planning/reports.md
+      - planning/statements.md
+  - Operation:
+      - operation/deploy.md
+      - operation/cluster-files.md
+      - operation/replanning.md
+      - operation/high-availability.md
+      - operation/security.md
+      - operation/storage.md
+      - operation/ray-versions.md
+      - operation/troubleshooting.md
+  - APIs:
+      - reference.md
+      - api/http.md
+      - api/python.md
+      - api/extending.md
+      - api/papers.md
   - Other uses:
-      - Tables:
-          - score.md
-      - LLM requests:
-          - gateway.md
-          - llm-routing.md
-          - gateway-apis.md
-          - gateway-operations.md
-          - self-hosted-llms.md
+      - other-uses/gateway.md
+      - other-uses/llm-routing.md
+      - other-uses/gateway-apis.md
+      - other-uses/gateway-operations.md
+      - other-uses/self-hosted-llms.md
+      - other-uses/score.md
+  - About:
+      - about/benchmarks.md
+      - about/upgrading.md

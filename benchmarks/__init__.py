@@ -1,1 +1,1 @@
-"""The benchmarks behind docs/benchmarks.md. `make bench` runs the commands that the page quotes."""
+"""The benchmarks behind docs/about/benchmarks.md. `make bench` runs the commands that the page quotes."""

@@ -1,4 +1,4 @@
-"""Run the commands of docs/benchmarks.md and benchmarks/README.md in turn. `make bench` calls this.
+"""Run the commands of docs/about/benchmarks.md and benchmarks/README.md in turn. `make bench` calls this.
 
     python -m benchmarks.run [--data FOLDER] [--only NAME ...] [--list] [--out FOLDER]
 
@@ -24,7 +24,7 @@ from pathlib import Path
 from string import Template
 
 ROOT = Path(__file__).parents[1]
-PAGE = ROOT / "docs/benchmarks.md"
+PAGE = ROOT / "docs/about/benchmarks.md"
 README = ROOT / "benchmarks/README.md"
 PREFIX = ["python", "-m"]
 DEFAULT_DATA = Path(".cache/data")

@@ -8,7 +8,7 @@ MODEL_KEYS = {
     "threshold": "Decision threshold, such as `{fraud: 0.15}`; for a model with one score, the cut between its "
     "two classes.",
     "score": "For a model with one score, what `threshold` is compared with: the `raw` output, or its `sigmoid`. "
-    "The [default](formats.md#scores-with-a-threshold) depends on the model.",
+    "The [default](models/formats.md#scores-with-a-threshold) depends on the model.",
     "columns": "The table columns that the model reads, in order. Defaults to those named in its file, or all.",
     "precision": "`float32` (default), `float16` or `bfloat16`, for torch and transformers. A list makes one "
     "model of each.",
@@ -72,7 +72,7 @@ MODEL_KEYS = {
     "temperature": "0 by default; `null` omits the field.",
     "set": "Further request fields, sent as given.",
     "drop": "Request fields to omit.",
-    "extract": "How to find the answer in a reply: [`label`](expensive-models.md#how-a-reply-is-read) (default), "
+    "extract": "How to find the answer in a reply: [`label`](models/language-models.md#how-a-reply-is-read) (default), "
     "`choice` (the default with `normalise` or `letters`), `mention`, `whole`, `letter`, `number`, `boxed`, or "
     "`package.module:function`.",
     "pattern": "Instead of `extract`: a regular expression with one group. Its last match is the answer.",
@@ -84,16 +84,17 @@ MODEL_KEYS = {
     "count_tokens": "`false` for an API that reports no token counts, which must then be priced per call.",
     "usd_per_million_prompt_tokens": "Overrides the price list.",
     "usd_per_million_completion_tokens": "Overrides the price list.",
-    "usd_per_hour": "The price of each [server that you run](expensive-models.md#servers-that-you-run) behind `at`, or "
-    "of each replica of a deployment.",
+    "usd_per_hour": "The price of each [server that you run](models/language-models.md#servers-that-you-run) "
+    "behind `at`, or of each replica of a deployment.",
     "load": "The requests that one such server carries within the SLO, such as `40/s`.",
-    "env": "The environment variables of a [server that `coe` starts](expensive-models.md#a-server-that-coe-starts).",
+    "env": "The environment variables of a "
+    "[server that `coe` starts](models/language-models.md#a-server-that-coe-starts).",
     "gpus": "Its GPUs: 0, or a power of two. By default, the fewest that hold the model. For a deployment: the "
     "GPUs of one replica; 1 by default.",
     "cpus": "Its vCPUs without a GPU; 1 by default. For a deployment: the vCPUs of one replica.",
     "parameters": "Its model's size, such as `8B`; by default read from the model's folder or the Hugging Face Hub.",
     "stall_s": "The seconds without a token, or without startup progress, after which it has failed; 120 by default.",
-    "bound": "Instead of the name of a [running application](serve-deployments.md): a bound deployment, as "
+    "bound": "Instead of the name of a [running application](models/serve-deployments.md): a bound deployment, as "
     "`Project.create` saves it.",
     "deployment": "The deployment to call; by default the application's ingress.",
     "replicas_of": "The deployment whose replicas are timed and billed; by default `deployment`, or the only one.",
@@ -107,7 +108,8 @@ MODEL_KEYS = {
 MACHINE_KEYS = {
     "usd_per_hour": "The price of the whole machine.",
     "quota": "The maximum number of such machines; unlimited by default.",
-    "paid": "Whether all `quota` reserved or owned nodes are [paid for in any case](on-premises.md#paid-capacity). "
+    "paid": "Whether all `quota` reserved or owned nodes are "
+    "[paid for in any case](planning/own-hardware.md#paid-capacity). "
     "By default, only a reservation that is listed beside its on-demand type is.",
     "region": "The cloud region. Any other than the price list's needs `usd_per_hour`.",
     "market": "`on_demand`, `spot`, `reserved`, `owned`, `serverless` or `simulated`. "

@@ -335,7 +335,8 @@ def difference(path: Path, content: str) -> str:
 
 def example_pages() -> list[Path]:
     """Return the pages that have examples, the manual and the notebook."""
-    return [*filter(has_examples, sorted(DOCS.glob("*.md"))), MANUAL, DOCS / "notebook.ipynb"]
+    pages = [page for page in sorted(DOCS.rglob("*.md")) if page.parent != MANUAL and has_examples(page)]
+    return [*pages, MANUAL, DOCS / "api" / "notebook.ipynb"]
 
 
 def stale_files(page: Path, workspace: Path) -> dict[Path, str]:

@@ -1,35 +1,32 @@
 """Run a demo, and renew the excerpts and the picture that show it.
 
     python -m docs.front_page
-    python -m docs.front_page zero-shot [--sentences FOLDER]
+    python -m docs.front_page picture
 
 The first command writes the output of `make demo` into its folder's README. With Chromium installed, it also takes the
-screenshot service-page.png. The second runs `make demo-zero-shot`, writes its output into its folder's README and the
-main one, and draws cascade.svg. Both start Ray, so run them on an idle machine.
+screenshot service-page.png. It starts Ray, so run it on an idle machine. The second draws cascade.svg, the plan of the
+README's example.
 """
 
 from __future__ import annotations
 
 import argparse
 import re
+import shlex
 import shutil
 import subprocess
 import sys
+import tempfile
 import time
-from collections.abc import Sequence
-from itertools import dropwhile
 from pathlib import Path
 
 from benchmarks.diagram.picture import draw
-from docs.examples import DOCS, update_output
+from docs.examples import DOCS, run_command, update_output
 
 ROOT = DOCS.parent
 README = ROOT / "README.md"
-QUICKSTART = DOCS / "quickstart.md"
 DIGITS = ROOT / "deployments" / "digits"
 DIGITS_README = DIGITS / "README.md"
-ZERO_SHOT = ROOT / "deployments" / "zero-shot"
-ZERO_SHOT_README = ZERO_SHOT / "README.md"
 SCREENSHOT = DOCS / "service-page.png"
 PICTURE = DOCS / "cascade.svg"
 
@@ -55,32 +52,9 @@ def write_outputs(page: Path, printed: dict[str, str]) -> None:
     page.write_text(COMMAND_AND_OUTPUT.sub(updated, page.read_text(encoding="utf-8")), encoding="utf-8")
 
 
-def first_example() -> tuple[list[str], str]:
-    """Return the commands of the README's first example, and the output that it shows."""
-    section = README.read_text(encoding="utf-8").partition("\n## Try it\n")[2].partition("\n## ")[0]
-    commands = "".join(re.findall(r"```sh\n(.*?)```", section, flags=re.DOTALL)).splitlines()
-    (output,) = re.findall(r"```text\n(.*?)```", section, flags=re.DOTALL)
-    return commands, output
-
-
-def quickstart_session() -> str:
-    """Return the quickstart's output from its query on, of which the README shows an excerpt."""
-    outputs = shown_outputs(QUICKSTART)
-    commands, _ = first_example()
-    from_query = dropwhile(lambda command: not command.startswith("curl "), commands)
-    return "".join(outputs[command] for command in from_query)
-
-
-def renew_first_example() -> None:
-    """Copy the quickstart's output into the README."""
-    _, shown = first_example()
-    text = README.read_text(encoding="utf-8")
-    README.write_text(text.replace(shown, update_output(shown, quickstart_session()), 1), encoding="utf-8")
-
-
-def run_demo(folder: Path, options: Sequence[str] = ()) -> str:
+def run_demo(folder: Path) -> str:
     """Run an example's demo, and return its output."""
-    command = [sys.executable, str(folder / "demo.py"), *options]
+    command = [sys.executable, str(folder / "demo.py")]
     return subprocess.run(command, stdout=subprocess.PIPE, text=True, check=True).stdout
 
 
@@ -111,27 +85,24 @@ def renew_digits() -> None:
         print(f"{SCREENSHOT.name} is unchanged, because chromium is not installed")
 
 
-def renew_zero_shot(sentences: str | None) -> None:
-    """Renew the outputs and the picture of the README's example."""
-    session = run_demo(ZERO_SHOT, ["--sentences", sentences] if sentences else [])
-    print(session)
-
-    for page in (README, ZERO_SHOT_README):
-        write_outputs(page, dict(COMMAND_AND_OUTPUT.findall(session)))
-    draw(ZERO_SHOT, PICTURE)
+def renew_picture() -> None:
+    """Draw the plan of the README's example."""
+    with tempfile.TemporaryDirectory() as folder:
+        project = Path(folder) / "try-it"
+        run_command(f"coe init --ensemble {shlex.quote(str(project))}")
+        draw(project, PICTURE)
 
 
 def main() -> None:
     """Renew what shows one of the demos."""
     parser = argparse.ArgumentParser(description=__doc__, formatter_class=argparse.RawDescriptionHelpFormatter)
-    parser.add_argument("demo", nargs="?", choices=["digits", "zero-shot"], default="digits")
-    parser.add_argument("--sentences", help="for zero-shot: a folder with the data set, instead of the download")
+    parser.add_argument("demo", nargs="?", choices=["digits", "picture"], default="digits")
     args = parser.parse_args()
 
     if args.demo == "digits":
         renew_digits()
     else:
-        renew_zero_shot(args.sentences)
+        renew_picture()
 
 
 if __name__ == "__main__":

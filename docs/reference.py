@@ -46,7 +46,7 @@ NOT_WRITTEN = {"kind", "version", "name", "models", "server"}
 """Fields that are implied when the model is nested in coe.yaml."""
 SHARED_OPTIONS = ("--json", "--yes")
 """Options that are described once, above the commands."""
-LINKS = {"deferral rule": "certification.md#deferral-rules", "recipes": "distillation.md#student-recipes"}
+LINKS = {"deferral rule": "accuracy/guarantee.md#deferral-rules", "recipes": "models/distillation.md#student-recipes"}
 """Term in a key's description -> the section that explains it."""
 DERIVED_KEYS = ("name", "runner", "model", "sha256", "label_outputs", "logged")
 KEYS_OF_ALL_KINDS = tuple(key for key in Member.model_fields if key not in DERIVED_KEYS)
@@ -78,7 +78,7 @@ def reference() -> str:
         *_keys(ProjectFile, ""),
         *_keys(LoadSettings, "promise.load"),
         "### models\n\n```yaml\n" + _indented(shorthand.__doc__ or "") + "```\n",
-        "See [Model and data formats](formats.md). `endpoint` is a URL, `callable` a function, and `table` recorded "
+        "See [Load models and data](models/formats.md). `endpoint` is a URL, `callable` a function, and `table` recorded "
         "predictions. [Keys of a classifier](#keys-of-a-classifier) lists the options.\n",
         "### Gateway models\n",
         _fields(LanguageModel),

@@ -78,7 +78,7 @@ def test_commits_of_the_hub_are_shown_in_full() -> None:
 
 
 def test_the_python_api_page_has_every_public_name() -> None:
-    page = (ROOT / "docs" / "python-api.md").read_text(encoding="utf-8")
+    page = (ROOT / "docs/api/python.md").read_text(encoding="utf-8")
     assert sorted(re.findall(r"^::: coe\.(\w+)$", page, flags=re.MULTILINE)) == sorted(coe.__all__)
 
 
@@ -103,7 +103,7 @@ def test_the_examples_of_the_papers_run(tmp_path: Path, monkeypatch: pytest.Monk
     write_quick_starter(tmp_path)
     monkeypatch.chdir(tmp_path)
     blocks = re.findall(
-        r"```python\n(.*?)```", (ROOT / "docs" / "papers.md").read_text(encoding="utf-8"), flags=re.DOTALL
+        r"```python\n(.*?)```", (ROOT / "docs/api/papers.md").read_text(encoding="utf-8"), flags=re.DOTALL
     )
     assert len(blocks) == 3
     rng = np.random.default_rng(0)

@@ -39,7 +39,7 @@ def run_example_page(tmp_path_factory):
 @pytest.mark.parametrize("page", examples.example_pages(), ids=lambda page: page.name)
 def test_the_examples_of_the_guide_are_current(page, run_example_page):
     differences = [examples.difference(path, content) for path, content in run_example_page(page).items()]
-    assert not differences, "\n".join([f"run: python -m docs.examples docs/{page.name}", *differences])
+    assert not differences, "\n".join([f"run: python -m docs.examples {page}", *differences])
 
 
 @pytest.mark.parametrize(

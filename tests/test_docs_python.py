@@ -44,7 +44,7 @@ def test_the_pytorch_notebook_runs_in_a_kernel(tmp_path):
             pixels = rng.integers(100, size=(8, 8, 3)) + 150 * np.eye(3)[channel]
             Image.fromarray(pixels.astype(np.uint8)).save(folder / f"{number}.jpg")
 
-    notebook = nbformat.read(DOCS / "pytorch.ipynb", as_version=4)
+    notebook = nbformat.read(DOCS / "models/pytorch.ipynb", as_version=4)
     _, create, predict, query, report = (cell for cell in notebook.cells if cell.cell_type == "code")
     create.source = re.sub(r"\d+/s", "50/s", create.source).replace("8000", str(free_port()))
     try:
@@ -64,7 +64,7 @@ def test_the_examples_pass_a_type_checker_and_a_misspelled_name_does_not(tmp_pat
     pytest.importorskip("torch", reason="needs torch, and the other packages of `make lint`")
 
     header = "from typing import Any\nimport coe\n" + "".join(f"{name}: Any\n" for name in USERS_NAMES.split())
-    for number, page in enumerate(["python-api.md", "pytorch.md"]):
+    for number, page in enumerate(["api/python.md", "models/pytorch.md"]):
         blocks = re.findall(r"```python\n(.*?)```", (DOCS / page).read_text(encoding="utf-8"), flags=re.DOTALL)
         (tmp_path / f"page{number}.py").write_text(header + "".join(blocks))
     (tmp_path / "mistake.py").write_text("import coe\ncoe.serach")

@@ -47,7 +47,7 @@ def starter_gateway_url(tmp_path):
 
 
 def test_the_first_request_to_a_gateway_gets_the_shown_response(starter_gateway_url):
-    command, shown = re.fullmatch(r"\$ (.*?'\n)(.*)", skipped_block("gateway.md"), flags=re.DOTALL).groups()
+    command, shown = re.fullmatch(r"\$ (.*?'\n)(.*)", skipped_block("other-uses/gateway.md"), flags=re.DOTALL).groups()
     command = command.replace("localhost:8000", starter_gateway_url)
 
     environment = {"PATH": "/usr/local/bin:/usr/bin:/bin"}
@@ -58,12 +58,14 @@ def test_the_first_request_to_a_gateway_gets_the_shown_response(starter_gateway_
 
 def test_coe_up_prints_the_shown_message():
     service = RunningService(url="http://127.0.0.1:8000", address="10.0.0.5:6379", where="cluster", owns_cluster=False)
-    assert skipped_block("deploy.md").endswith(f"$ coe up\n{service}\n")
+    assert skipped_block("operation/deploy.md").endswith(f"$ coe up\n{service}\n")
 
 
 def test_the_diagram_and_the_table_have_every_status_of_a_task():
     diagram = (DOCS / "task-states.svg").read_text(encoding="utf-8")
     drawn = re.findall(r'<g class="state".*?<text[^>]*>(\w+)<', diagram, flags=re.DOTALL)
-    listed = re.findall(r"^\| `(\w+)` \|", (DOCS / "llm-routing.md").read_text(encoding="utf-8"), flags=re.MULTILINE)
+    listed = re.findall(
+        r"^\| `(\w+)` \|", (DOCS / "other-uses/llm-routing.md").read_text(encoding="utf-8"), flags=re.MULTILINE
+    )
 
     assert sorted(drawn) == sorted(listed) == sorted(get_args(Status))

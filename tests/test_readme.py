@@ -8,20 +8,11 @@ from pathlib import Path
 
 import pytest
 
-from docs.examples import is_current
-from docs.front_page import (
-    PICTURE,
-    QUICKSTART,
-    ZERO_SHOT,
-    ZERO_SHOT_README,
-    first_example,
-    quickstart_session,
-    shown_outputs,
-)
+from docs.front_page import PICTURE, shown_outputs
 
 ROOT = Path(__file__).parents[1]
 README = (ROOT / "README.md").read_text(encoding="utf-8")
-BENCHMARKS = (ROOT / "docs/benchmarks.md").read_text(encoding="utf-8")
+BENCHMARKS = (ROOT / "docs/about/benchmarks.md").read_text(encoding="utf-8")
 
 
 def result_rows() -> list[str]:
@@ -39,7 +30,7 @@ def benchmark_sections() -> dict[str, str]:
 
 
 def linked_section(row: str) -> str:
-    (anchor,) = re.findall(r"docs/benchmarks\.md#([\w-]+)", row)
+    (anchor,) = re.findall(r"docs/about/benchmarks\.md#([\w-]+)", row)
     return benchmark_sections()[anchor]
 
 
@@ -58,10 +49,10 @@ def test_each_result_and_its_range_are_those_of_the_section_that_it_links_to(row
     assert figure in linked_section(row)
 
 
-def test_all_figures_are_of_the_release_that_the_readme_names() -> None:
-    (release,) = re.findall(r"figures are of release (\d+\.\d+\.\d+)", README)
+def test_the_figures_are_of_the_latest_version_in_the_changelog() -> None:
+    latest = re.search(r"^## (\d+\.\d+\.\d+)", (ROOT / "CHANGELOG.md").read_text(encoding="utf-8"), re.MULTILINE)[1]
 
-    assert re.findall(r"[Ff]igures (?:are )?of release (\d+\.\d+\.\d+)", BENCHMARKS) == [release]
+    assert re.findall(r"figures are of version (\d+\.\d+\.\d+)", BENCHMARKS) == [latest]
 
 
 def test_the_results_include_a_measurement_and_a_workload_without_a_saving() -> None:
@@ -71,61 +62,42 @@ def test_the_results_include_a_measurement_and_a_workload_without_a_saving() -> 
     assert any("| Measured" in row for row in result_rows())
 
 
-def test_the_first_example_has_the_commands_and_the_output_of_the_quickstart() -> None:
-    commands, output = first_example()
-    in_quickstart = list(shown_outputs(QUICKSTART))
-    in_quickstart = in_quickstart[: in_quickstart.index("coe report --bench") + 1]
-    in_quickstart.remove("coe check")
-
-    assert commands == ["pip install .", *in_quickstart]
-    assert is_current(output, quickstart_session()), "run: pytest tests/serving/test_readme.py --golden-renew"
-
-
 @pytest.mark.parametrize(
-    ("plan_page", "bill_page"), [("quickstart", "quickstart"), ("manual/placement", "manual/bill")]
+    ("plan_page", "bill_page"), [("README", "README"), ("docs/manual/placement", "docs/manual/bill")]
 )
 def test_the_shown_bill_confirms_the_shown_plan(plan_page: str, bill_page: str) -> None:
     def saving(page: str, command: str) -> str:
-        output = " ".join(shown_outputs(ROOT / "docs" / f"{page}.md")[command].split())
+        output = " ".join(shown_outputs(ROOT / f"{page}.md")[command].split())
         return re.match(r"(?:About )?(\$\S+ a month saved \(\d+%\): \$\S+ instead of \$\S+)", output)[1]
 
     assert saving(bill_page, "coe report --bench") == saving(plan_page, "coe check")
 
 
-def test_the_example_is_the_zero_shot_project() -> None:
-    (example,) = re.findall(r"```yaml\n(.*?)```", README, flags=re.DOTALL)
+def test_the_examples_keys_are_those_of_the_manuals_project() -> None:
+    (keys,) = re.findall(r"```yaml\n(.*?)```", README, flags=re.DOTALL)
+    manual = (ROOT / "docs/manual/serve.md").read_text(encoding="utf-8")
 
-    assert example == (ZERO_SHOT / "coe.yaml").read_text(encoding="utf-8")
+    assert set(keys.splitlines()) <= set(manual.splitlines())
 
 
-def test_the_commands_are_those_that_the_examples_demo_runs() -> None:
-    demo = runpy.run_path(str(ZERO_SHOT / "demo.py"))
+def test_the_zero_shot_page_shows_the_commands_that_its_demo_runs() -> None:
+    folder = ROOT / "deployments/zero-shot"
+    demo = runpy.run_path(str(folder / "demo.py"))
     commands = [demo[name] for name in ("CHECK", "SERVE", "REQUEST", "BENCH", "REPORT")]
 
-    assert list(shown_outputs(ROOT / "README.md")) == commands[:3]
-    assert list(shown_outputs(ZERO_SHOT_README)) == commands
+    assert list(shown_outputs(folder / "README.md")) == commands
 
 
-def test_the_outputs_are_excerpts_of_the_examples_recorded_run() -> None:
-    recorded = shown_outputs(ZERO_SHOT_README)
-    shown = {command: output for command, output in shown_outputs(ROOT / "README.md").items() if output}
-
-    assert shown
-    for command, output in shown.items():
-        assert is_current(output, recorded[command]), "run: python -m docs.front_page zero-shot"
-
-
-def test_the_picture_and_the_text_around_it_have_the_examples_figures() -> None:
+def test_the_picture_and_its_description_have_the_examples_figures() -> None:
     picture = PICTURE.read_text(encoding="utf-8")
-    first_screen = README.partition("\n## ")[0]
-    check = shown_outputs(ZERO_SHOT_README)["coe check"]
+    (description,) = re.findall(r"!\[(.*)\]\(docs/cascade\.svg\)", README)
+    check = shown_outputs(ROOT / "README.md")["coe check"]
 
     headline = re.findall(r"<title>(.*)</title>", picture)[0]
     (answered,) = re.findall(r">(\d+%) answered<", picture)
     (escalated,) = re.findall(r">(\d+%) escalate<", picture)
 
-    assert check.startswith(headline)
+    assert check.startswith(headline), "run: python -m docs.front_page picture"
     assert f"{escalated} of the queries reach" in check
-    assert f"answer {answered} of the queries" in first_screen
-    assert amounts(first_screen) <= amounts(check)
-    assert amounts(first_screen) == amounts(benchmark_sections()["the-zero-shot-example"])
+    assert f"answer {answered} of the queries" in description
+    assert amounts(description) <= amounts(check)

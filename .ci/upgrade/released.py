@@ -28,8 +28,9 @@ def example_scenarios(comparison: Comparison, home: Path) -> Iterator[Scenario]:
     """Yield a scenario for each page of the guide that has examples. They share the starter project in `home`."""
     from docs import examples
 
-    for page in filter(examples.has_examples, sorted(examples.DOCS.glob("*.md"))):
-        yield page.name, partial(_run_page, comparison, page, home)
+    for page in examples.example_pages():
+        if page.suffix == ".md":
+            yield page.name, partial(_run_page, comparison, page, home)
 
 
 def _run_page(comparison: Comparison, page: Path, home: Path) -> None:

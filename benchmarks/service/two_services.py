@@ -27,7 +27,7 @@ from coe.ledger.report.reach import MIN_QUERIES
 from coe.serving.cluster.local_cluster import free_port
 from tests.support.stock_cluster import BIN, LEAN, StockCluster, stock_cluster
 
-GUIDE = Path(__file__).parents[2] / "docs/replanning.md"
+GUIDE = Path(__file__).parents[2] / "docs/operation/replanning.md"
 STAGING = ("--name", "staging")
 
 

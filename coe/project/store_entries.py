@@ -112,7 +112,7 @@ ENTRIES = (
         ("looks.yaml",),
         "record",
         "The certification attempts",
-        "Certificates no longer account for [earlier tests](certification.md#multiple-testing)",
+        "Certificates no longer account for [earlier tests](../accuracy/guarantee.md#multiple-testing)",
         is_drafted=True,
     ),
     StoreEntry(
@@ -127,13 +127,13 @@ ENTRIES = (
     StoreEntry(
         (SERVICE_INDEX, f"{SERVICES}/"),
         "record",
-        "The [services](services.md), and the records of all but the first",
+        "The [services](deploy.md#staging-and-production), and the records of all but the first",
         "Only the head node and the store have their releases and costs",
     ),
     StoreEntry(
         ("ledger/", "bench.json"),
         "record",
-        "The [ledger](ledger.md), and the last load test",
+        "The [ledger](storage.md), and the last load test",
         "Past costs cannot be reported",
     ),
     StoreEntry(
@@ -145,7 +145,7 @@ ENTRIES = (
     StoreEntry(
         ("releases/",),
         "record",
-        "The kept [releases](updates.md#roll-back-a-release)",
+        "The kept [releases](deploy.md#roll-back-a-release)",
         "The head node restores them. On this machine, a pin ends and a rollback may fail",
         version=2,
     ),
@@ -160,7 +160,7 @@ ENTRIES = (
     StoreEntry(
         (ROUNDS,),
         "record",
-        "The tests on [live samples](retraining.md), without rows",
+        "The tests on [live samples](../accuracy/retraining.md), without rows",
         "Unless the service has a copy, queries and error budget can be spent twice",
     ),
     StoreEntry(

@@ -1,4 +1,4 @@
-"""`make demo-zero-shot`: run the README's example, from `coe check` to `coe report`.
+"""`make demo-zero-shot`: run this folder's example, from `coe check` to `coe report`.
 
     python deployments/zero-shot/demo.py [--sentences FOLDER]
 

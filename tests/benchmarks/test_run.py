@@ -14,7 +14,7 @@ from benchmarks.run import FOLDERS, PAGE, ROOT, Command, commands, main
 
 QUOTED = run.read_commands()
 MODULES = sorted({command.module for command in QUOTED})
-TOOLS = {"run", "build", "picture", "open_streams", "replay_provider", "seed_prices", "virtual"}
+TOOLS = {"run", "build", "picture", "open_streams", "replay_provider", "seed_prices"}
 """Programs in benchmarks/ that measure nothing themselves."""
 WRITE_USAGES = """
 import contextlib, runpy, sys

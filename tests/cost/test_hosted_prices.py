@@ -62,7 +62,7 @@ def test_the_message_names_who_sells_the_model() -> None:
 
 def test_models_that_the_documents_name_stay_for_months() -> None:
     """Every hosted model of README, guide and examples has a price, and outlives the list by a quarter of a year."""
-    pages = [ROOT / "README.md", *(ROOT / "docs").glob("*.md"), *(ROOT / "deployments").rglob("coe.yaml")]
+    pages = [ROOT / "README.md", *(ROOT / "docs").rglob("*.md"), *(ROOT / "deployments").rglob("coe.yaml")]
     named = {
         name for page in pages for name in re.findall(r"\{openai: ((?:gpt|gemini|claude)[\w.-]+)", page.read_text())
     }

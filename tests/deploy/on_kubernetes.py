@@ -251,7 +251,7 @@ def test_with_the_controller_drains_take_one_worker_of_an_autoscaled_fleet(kubec
 # --- Overlays ---
 
 ACCOUNT = {"apiVersion": "v1", "kind": "ServiceAccount", "metadata": {"name": "models"}}
-GUIDE = (ROOT / "docs/cluster-files.md").read_text().partition("```yaml\nresources: ")[2].partition("```")[0]
+GUIDE = (ROOT / "docs/operation/cluster-files.md").read_text().partition("```yaml\nresources: ")[2].partition("```")[0]
 WITH_SETTINGS = """
 nameSuffix: -eu
 configMapGenerator: [{name: settings, literals: [A=1]}]

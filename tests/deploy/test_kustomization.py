@@ -77,7 +77,7 @@ def test_a_head_with_a_redis_goes_on_where_it_was() -> None:
 
 
 def test_the_guides_overlay_names_fields_of_our_files() -> None:
-    guide = (ROOT / "docs" / "cluster-files.md").read_text()
+    guide = (ROOT / "docs/operation/cluster-files.md").read_text()
     overlay = yaml.safe_load(guide.partition("```yaml\nresources: ")[2].partition("```")[0].join(["resources: ", ""]))
     data = yaml.safe_load((ROOT / "tests/golden/cluster_configs/aws/rayservice.yaml").read_text())
     name = templates(data)[0]["spec"]["containers"][0]["image"].partition(":")[0]

@@ -3,7 +3,8 @@
 Another team's application runs on the same cluster.
 
 Each host has its own network, processes and disk (`tests.faults.hosts`). Ray runs there from the units that
-`coe plan --write cluster` writes. All addresses are those of docs/high-availability.md, and so is HAProxy's configuration.
+`coe plan --write cluster` writes. All addresses are those of docs/operation/high-availability.md, and so is
+HAProxy's configuration.
 """
 
 from __future__ import annotations
@@ -41,7 +42,7 @@ AWAY_S = 20.0
 """Seconds until a lost machine starts again."""
 LINK_DOWN_S = 300.0
 PATH = {"PATH": f"{Path(sys.executable).parent}:/usr/sbin:/usr/bin:/sbin:/bin"}
-GUIDE = Path(__file__).resolve().parents[2] / "docs/high-availability.md"
+GUIDE = Path(__file__).resolve().parents[2] / "docs/operation/high-availability.md"
 
 ONE_OF_EACH = """
 models:

@@ -19,7 +19,7 @@ from coe.project.stages import timings
 from coe.types import BatchTiming, Profile, Profiles
 from tests.support.nvidia_smi import install_gpus
 
-GUIDE = Path(__file__).parents[2] / "docs" / "on-premises.md"
+GUIDE = Path(__file__).parents[2] / "docs/planning/own-hardware.md"
 T4, L4, RTX_4070 = ("Tesla T4", 15360), ("NVIDIA L4", 23034), ("NVIDIA GeForce RTX 4070", 12282)
 WORKSTATION = "{vcpus: 16, memory_gib: 64, accelerator: RTX-4070, accelerator_memory_gib: 12, usd_per_hour: 0.2}"
 SLOW_ON_THE_FIRST_GPU = """

@@ -1,4 +1,4 @@
-"""Runs the commands of the quickstart and the manual on Ray."""
+"""Runs the commands of the README and the manual on Ray."""
 
 from __future__ import annotations
 

@@ -84,7 +84,7 @@ def test_the_inference_client_gets_ranked_labels(moderation: Served) -> None:
 
 
 def test_the_example_of_the_guide_runs(capsys: pytest.CaptureFixture[str]) -> None:
-    guide = (Path(__file__).parents[2] / "docs/http-grpc-apis.md").read_text(encoding="utf-8")
+    guide = (Path(__file__).parents[2] / "docs/api/http.md").read_text(encoding="utf-8")
     (code,) = re.findall(r"```python\n(from huggingface_hub.*?)```", guide, re.DOTALL)
 
     with served(is_text=True) as service:

@@ -24,7 +24,7 @@ from tests.support import factories
 
 pytestmark = pytest.mark.serving
 
-GUIDE = Path(__file__).parents[2] / "docs/http-grpc-apis.md"
+GUIDE = Path(__file__).parents[2] / "docs/api/http.md"
 ROWS = np.arange(40, dtype=np.float32)[:, None]
 BURST = 20
 TRANSPORTS = pytest.mark.parametrize("by_reference", [True, False], ids=["default", "throughput-optimized"])

@@ -300,7 +300,7 @@ def test_unknown_paths_have_errors_of_the_protocol(client: OpenAI) -> None:
 
 
 def test_the_example_of_the_docs_prints_what_it_says(service: Served, capsys: pytest.CaptureFixture[str]) -> None:
-    text = (Path(__file__).parents[2] / "docs/http-grpc-apis.md").read_text(encoding="utf-8")
+    text = (Path(__file__).parents[2] / "docs/api/http.md").read_text(encoding="utf-8")
     (example,) = [block for block in re.findall(r"```python\n(.*?)```", text, flags=re.DOTALL) if "OpenAI" in block]
     exec(example, {"URL": service.url})
     promised = [line.rsplit("# ", 1)[1] for line in example.splitlines() if line.startswith("print(")]

@@ -1,4 +1,4 @@
-"""The quickstart's commands do what it says, as a newcomer types them. `--golden-renew` updates its output."""
+"""The README's commands do what it says, as a newcomer types them. `--golden-renew` updates its output."""
 
 from __future__ import annotations
 
@@ -17,16 +17,15 @@ from coe.serving.cluster import local_cluster
 from coe.serving.cluster.labels import SERVE_ENV
 from coe.serving.cluster.local_cluster import free_port
 from docs.examples import is_current, run_page
-from docs.front_page import QUICKSTART, renew_first_example, shown_outputs
+from docs.front_page import README, shown_outputs
 from tests.serving.reader_case import new_reader
 
 ROOT = Path(__file__).parent.parent.parent
-README = (ROOT / "README.md").read_text(encoding="utf-8")
 SAVING = r"\$[\d,]+ a month saved \(\d+%\)"
 
 
 def test_readme_and_contributing_name_the_commands_of_ci_and_make_knows_them() -> None:
-    text = README + (ROOT / "CONTRIBUTING.md").read_text(encoding="utf-8")
+    text = README.read_text(encoding="utf-8") + (ROOT / "CONTRIBUTING.md").read_text(encoding="utf-8")
     named = set(re.findall(r"`(make [a-z-]+)`", text))
     ci = set(re.findall(r"\bmake [a-z-]+", (ROOT / ".ci" / "run").read_text()))
     assert "make test" in ci
@@ -61,17 +60,14 @@ for program, *words in json.load(sys.stdin):
 @pytest.mark.smoke
 @pytest.mark.serving
 def test_a_newcomer_goes_from_an_empty_folder_to_a_bill(tmp_path: Path, pytestconfig: pytest.Config) -> None:
-    assert re.findall(r"```sh\n(.*?)```", QUICKSTART.read_text(encoding="utf-8"), re.DOTALL) == ["pip install .\n"]
-
     with new_reader() as reader:
-        stale = run_page(QUICKSTART, tmp_path, reader.run)
+        stale = run_page(README, tmp_path, reader.run)
 
     if pytestconfig.getoption("--golden-renew"):
         for page, content in stale.items():
             page.write_text(content, encoding="utf-8")
-        renew_first_example()
 
-    shown = shown_outputs(QUICKSTART)
+    shown = shown_outputs(README)
     *exact, bench, report = reader.printed
     for command in exact:
         assert is_current(shown[command], reader.printed[command]), command

@@ -1,4 +1,4 @@
-"""Every route, as every kind of client: docs/security.md says who may do what, and the services do that.
+"""Every route, as every kind of client: docs/operation/security.md says who may do what, and the services do that.
 
 The routes come from the services themselves, so one that the page does not name fails here.
 """
@@ -29,7 +29,7 @@ from tests.serving.web_case import NAME, items
 Rights = dict[str, str]
 """Kind of client -> what it may do."""
 REFUSED = (401, 403)
-PAGE = Path(__file__).parent.parent.parent / "docs" / "security.md"
+PAGE = Path(__file__).parent.parent.parent / "docs/operation/security.md"
 ROUTE = re.compile(r"`((?:GET|POST|DELETE) /\S*|[A-Z][A-Za-z]+)`")
 
 

@@ -1,4 +1,4 @@
-"""The commands of docs/http-grpc-apis.md run as printed, and print what it says."""
+"""The commands of docs/api/http.md run as printed, and print what it says."""
 
 from __future__ import annotations
 
@@ -17,7 +17,7 @@ from coe.project.file import ServiceSettings
 from coe.types import Access
 from tests.serving.web_case import NAME, served
 
-DOC = (Path(__file__).parent.parent.parent / "docs/http-grpc-apis.md").read_text(encoding="utf-8")
+DOC = (Path(__file__).parent.parent.parent / "docs/api/http.md").read_text(encoding="utf-8")
 BLOCKS = re.findall(r"```(\w+)\n(.*?)```", DOC, flags=re.DOTALL)
 
 

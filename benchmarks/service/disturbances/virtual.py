@@ -1,17 +1,9 @@
-"""One disturbance of a served plan, on the real router in virtual time.
-
-Another checkout can run this file too: it reads pickled cases from the standard input, and prints their outcomes.
-"""
+"""One disturbance of a served plan, on the real router in virtual time."""
 
 from __future__ import annotations
 
 import asyncio
-import json
-import logging
 import math
-import pickle
-import sys
-from collections import Counter
 from dataclasses import dataclass
 
 import numpy as np
@@ -165,10 +157,3 @@ def serve(
         return Run(list(results), list(outcomes), list(latency_s), router)
 
     return run_virtually(send_all())
-
-
-if __name__ == "__main__":
-    logging.disable()
-    for plan_json, arrivals, fields in pickle.load(sys.stdin.buffer):
-        run = serve(Plan.model_validate_json(plan_json), arrivals, Disturbance(*fields))
-        print(json.dumps(Counter(run.outcomes)))

@@ -22,7 +22,7 @@ from sklearn.linear_model import LogisticRegression
 
 from coe.ledger.report.views.text import render_text
 
-GUIDE = Path(__file__).parents[3] / "docs" / "serve-deployments.md"
+GUIDE = Path(__file__).parents[3] / "docs/models/serve-deployments.md"
 LOAD_PER_S = 15
 TIMEOUT_S = 240
 TRAINING_ROWS = 1200
