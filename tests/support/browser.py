@@ -15,8 +15,8 @@ import shutil
 import subprocess
 import tempfile
 import time
-from collections.abc import Callable, Iterator
-from contextlib import contextmanager
+from collections.abc import Iterator
+from contextlib import AsyncExitStack, contextmanager
 from dataclasses import dataclass
 from pathlib import Path
 from typing import Any
@@ -91,12 +91,112 @@ class Seen:
     """The whole page as a picture, where that was asked for."""
 
 
-Look = Callable[..., Seen]
+class Tab:
+    """One page, in which a test can take several steps."""
+
+    def __init__(self, runner: asyncio.Runner, socket: aiohttp.ClientWebSocketResponse) -> None:
+        self._runner = runner
+        self._socket = socket
+        self._sent = 0
+        self._complaints: list[str] = []
+
+    def ask(self, method: str, **given: Any) -> Any:
+        """Call a method of Chromium's protocol."""
+        return self._runner.run(self._ask(method, given))
+
+    async def _ask(self, method: str, given: dict[str, Any]) -> Any:
+        self._sent += 1
+        await self._socket.send_json({"id": self._sent, "method": method, "params": given})
+        while True:
+            told = await self._socket.receive_json(timeout=60)
+            if told.get("method") == "Runtime.exceptionThrown":
+                self._complaints.append(str(told["params"]["exceptionDetails"]))
+            if told.get("method") == "Log.entryAdded":
+                entry = told["params"]["entry"]
+                if entry["level"] == "error" and not entry.get("url", "").endswith("/favicon.ico"):
+                    self._complaints.append(entry["text"])
+
+            if told.get("id") == self._sent:
+                is_navigating = "navigated" in str(told.get("error")) or "context" in str(told.get("error"))
+                assert "error" not in told or is_navigating, told["error"]
+                return told.get("result", {})
+
+    def run(self, script: str) -> Any:
+        """Return the value of a JavaScript expression."""
+        return self.ask("Runtime.evaluate", expression=script, returnByValue=True).get("result", {}).get("value")
+
+    def wait(self, until: str = "true") -> None:
+        """Wait until the page has loaded, and a JavaScript expression is true."""
+        deadline_s = time.monotonic() + 60
+        while not self.run(f"document.readyState === 'complete' && location.href !== 'about:blank' && !!({until})"):
+            assert time.monotonic() < deadline_s, f"not true within a minute: {until}; {self._complaints}"
+            time.sleep(0.05)
+
+    def reload(self, until: str = "true") -> None:
+        """Load the page again, and wait as `wait` does."""
+        self.run("window.isOld = true, location.reload()")
+        self.wait(f"!window.isOld && ({until})")
+
+    def seen(self, until: str = "true", *, picture: bool = False) -> Seen:
+        """Wait as `wait` does, and return what the page shows."""
+        self.wait(until)
+        title, found = self.run("document.title"), self.run(BY_ID)
+        cut_off, faint = self.run(CUT_OFF), self.run(FAINT)
+
+        png = b""
+        if picture:
+            png = base64.b64decode(self.ask("Page.captureScreenshot", format="png", captureBeyondViewport=True)["data"])
+        return Seen(title, found, tuple(cut_off), tuple(faint), tuple(self._complaints), png)
+
+
+class Look:
+    """A running browser. Calling it shows a page once, and `tab` keeps one open."""
+
+    def __init__(self, port: int) -> None:
+        self._at = f"http://127.0.0.1:{port}/json"
+
+    def __call__(
+        self, url: str, *, width: int = 1280, dark: bool = False, until: str = "true", picture: bool = False
+    ) -> Seen:
+        """Return what a page shows, once the JavaScript expression `until` is true."""
+        with self.tab(url, width=width, dark=dark) as tab:
+            return tab.seen(until, picture=picture)
+
+    @contextmanager
+    def tab(self, url: str, *, width: int = 1280, dark: bool = False) -> Iterator[Tab]:
+        """Open a page."""
+        with asyncio.Runner() as runner:
+            stack = AsyncExitStack()
+            try:
+                tab = Tab(runner, runner.run(self._connect(stack)))
+                tab.ask("Runtime.enable")
+                tab.ask("Log.enable")
+                tab.ask(
+                    "Emulation.setDeviceMetricsOverride", width=width, height=900, deviceScaleFactor=1, mobile=False
+                )
+                scheme = {"name": "prefers-color-scheme", "value": "dark" if dark else "light"}
+                tab.ask("Emulation.setEmulatedMedia", features=[scheme])
+                tab.ask("Page.navigate", url=url)
+                yield tab
+            finally:
+                runner.run(stack.aclose())
+
+    async def _connect(self, stack: AsyncExitStack) -> aiohttp.ClientWebSocketResponse:
+        http = await stack.enter_async_context(aiohttp.ClientSession())
+        async with http.put(f"{self._at}/new?about:blank") as response:
+            target = await response.json(content_type=None)
+
+        async def close() -> None:
+            async with http.get(f"{self._at}/close/{target['id']}"):
+                pass
+
+        stack.push_async_callback(close)
+        return await stack.enter_async_context(http.ws_connect(target["webSocketDebuggerUrl"], max_msg_size=0))
 
 
 @contextmanager
 def browser() -> Iterator[Look]:
-    """`look(url, width=1280, dark=False, until="true", picture=False)`: until is JavaScript that is true once it is ready."""
+    """Start a browser."""
     require_marker("system")
     found = next((path for name in NAMES if (path := shutil.which(name))), None)
     if found is None:
@@ -106,14 +206,7 @@ def browser() -> Iterator[Look]:
         command = [found, *FLAGS, *as_root, f"--user-data-dir={folder}", "about:blank"]
         process = subprocess.Popen(command, stdout=subprocess.DEVNULL, stderr=subprocess.DEVNULL)
         try:
-            port = _port(Path(folder))
-
-            def look(
-                url: str, *, width: int = 1280, dark: bool = False, until: str = "true", picture: bool = False
-            ) -> Seen:
-                return asyncio.run(_seen(port, url, width, dark, until, picture))
-
-            yield look
+            yield Look(_port(Path(folder)))
         finally:
             process.terminate()
             process.wait(20)
@@ -127,52 +220,3 @@ def _port(folder: Path) -> int:
             return int(lines[0])
         time.sleep(0.02)
     raise TimeoutError("the browser did not start within a minute")
-
-
-async def _seen(port: int, url: str, width: int, dark: bool, until: str, picture: bool) -> Seen:
-    at = f"http://127.0.0.1:{port}/json"
-    async with aiohttp.ClientSession() as http:
-        async with http.put(f"{at}/new?about:blank") as response:
-            tab = await response.json(content_type=None)
-        async with http.ws_connect(tab["webSocketDebuggerUrl"], max_msg_size=0) as socket:
-            complaints: list[str] = []
-            sent = 0
-
-            async def ask(method: str, **given: Any) -> Any:
-                nonlocal sent
-                sent += 1
-                await socket.send_json({"id": sent, "method": method, "params": given})
-                while True:
-                    told = await socket.receive_json(timeout=60)
-                    if told.get("method") == "Runtime.exceptionThrown":
-                        complaints.append(str(told["params"]["exceptionDetails"]))
-                    if told.get("method") == "Log.entryAdded":
-                        entry = told["params"]["entry"]
-                        if entry["level"] == "error" and not entry.get("url", "").endswith("/favicon.ico"):
-                            complaints.append(entry["text"])
-                    if told.get("id") == sent:
-                        assert "error" not in told, told["error"]
-                        return told["result"]
-
-            async def run(script: str) -> Any:
-                return (await ask("Runtime.evaluate", expression=script, returnByValue=True))["result"].get("value")
-
-            await ask("Runtime.enable")
-            await ask("Log.enable")
-            await ask("Emulation.setDeviceMetricsOverride", width=width, height=900, deviceScaleFactor=1, mobile=False)
-            scheme = {"name": "prefers-color-scheme", "value": "dark" if dark else "light"}
-            await ask("Emulation.setEmulatedMedia", features=[scheme])
-            await ask("Page.navigate", url=url)
-            deadline_s = time.monotonic() + 60
-            while not await run(f"document.readyState === 'complete' && location.href !== 'about:blank' && ({until})"):
-                assert time.monotonic() < deadline_s, f"{url} was not ready within a minute: {until}; {complaints}"
-                await asyncio.sleep(0.05)
-            title, found = await run("document.title"), await run(BY_ID)
-            cut_off, faint = await run(CUT_OFF), await run(FAINT)
-            png = b""
-            if picture:
-                shot = await ask("Page.captureScreenshot", format="png", captureBeyondViewport=True)
-                png = base64.b64decode(shot["data"])
-        async with http.get(f"{at}/close/{tab['id']}"):
-            pass
-    return Seen(title, found, tuple(cut_off), tuple(faint), tuple(complaints), png)
