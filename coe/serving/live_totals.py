@@ -11,6 +11,7 @@ from typing import NamedTuple
 
 from coe.ledger import LedgerState
 from coe.ledger.report.findings.quality import claim_in_words
+from coe.ledger.report.live.overdue import Overdue, overdue_after_s
 from coe.ledger.report.live.types import Alert, LiveView
 from coe.ledger.report.live.view import audits_so_far, live_view
 from coe.ledger.report.pricing.bill import rent_usd
@@ -21,6 +22,7 @@ from coe.ledger.report.sums.shift import ShiftMonitor
 from coe.ledger.report.types import Report
 from coe.serving.http.metrics import exposition, fleet_exposition, ledger_exposition, ledger_notes, process_exposition
 from coe.serving.node_startups import NodeStartups
+from coe.serving.open_requests import OpenRequests
 from coe.serving.pending_alerts import PendingAlerts
 from coe.serving.shared_totals import SharedTotals, TotalsRequest, TotalsUpdate
 from coe.types import Plan
@@ -55,6 +57,7 @@ class RouterState(NamedTuple):
     waiting: Sequence[int]
     raised: Mapping[str, str]
     notes: Sequence[str]
+    overdue: Overdue = Overdue()
 
 
 Told = tuple[TotalsUpdate, RouterState] | None
@@ -83,6 +86,7 @@ class LiveTotals:
         self._ledger, self._raised = ledger, raised
         self._certificate = claim_in_words(plan)
         self._last: LiveView | None = None
+        self.open_requests = OpenRequests(clock)
         self.shared: SharedTotals | None = None
         """The totals of all routers; None where there is never another."""
         self.pending = PendingAlerts(plan, None)
@@ -155,7 +159,7 @@ class LiveTotals:
             self._last = view.with_alerts([*view.alerts, *on_routers])
         return self._last
 
-    def own_view(self) -> LiveView:
+    def own_view(self, *, has_charts: bool = True) -> LiveView:
         """The figures of this router."""
         audits = self._audits()
         if (
@@ -164,25 +168,27 @@ class LiveTotals:
             and (pooled := self.shared.totals.audits.figures(0.0))
         ):
             audits = own.model_copy(update={name: getattr(pooled, name) for name in POOLED})
-        return self._seen(self.running, [self._state()], audits)
+        return self._seen(self.running, [self._state()], audits, has_charts=has_charts)
 
     def report(self) -> Report:
         """The report of everything so far. Raises `InvalidInput` where there is none; see `report_so_far`."""
         running, states = self._of_all()
-        return report_so_far(running, [*_notes(states), *self._router_notes()])
+        overdue = [alert.text for alert in self.view().alerts if alert.kind == "overdue"]
+        return report_so_far(running, [*overdue, *_notes(states), *self._router_notes()])
 
     def metrics(self, tasks: int = 0, calls: Mapping[str, int] | None = None) -> bytes:
         """The metrics for Prometheus. tasks: number on the event loop.   calls: member calls so far by transport."""
         own = process_exposition(tasks, self._router, calls)
         own += fleet_exposition(self.running, self.pending.overdue, self._router, self.startups.observed())
 
-        view = self.own_view()
+        view = self.own_view(has_charts=False)
         if self.shared is not None:  # some alerts show only in the totals of all routers
             view = view.with_alerts(self.view().alerts)
         return exposition(self.running, view) + ledger_exposition(self._ledger(), self._router) + own
 
     def _state(self) -> RouterState:
-        return RouterState(self._waiting(), self._raised(), ledger_notes(self._ledger()))
+        overdue = self.open_requests.older_than(overdue_after_s(self.running.plan))
+        return RouterState(self._waiting(), self._raised(), ledger_notes(self._ledger()), overdue)
 
     def _of_all(self) -> tuple[RunningTotals, list[RouterState]]:
         """The totals of the service, and the states of the routers that answer."""
@@ -205,7 +211,9 @@ class LiveTotals:
                 "Next: coe report"
             )
 
-    def _seen(self, running: RunningTotals, states: Sequence[RouterState], audits: Audited | None) -> LiveView:
+    def _seen(
+        self, running: RunningTotals, states: Sequence[RouterState], audits: Audited | None, *, has_charts: bool = True
+    ) -> LiveView:
         view = live_view(
             running,
             self._clock(),
@@ -216,6 +224,8 @@ class LiveTotals:
             raised={member: error for state in states for member, error in state.raised.items()},
             pending=self.pending.waiting,
             samples_inputs=self.samples_inputs,
+            overdue=Overdue.of_all(state.overdue for state in states),
+            has_charts=has_charts,
         )
 
         overdue = self.pending.overdue.values()

@@ -34,6 +34,7 @@ from coe.serving.http.protocol import Service
 from coe.serving.http.v2.rpc import V2Methods
 from coe.serving.live_totals import Told
 from coe.serving.logs import write_to_serves_log
+from coe.serving.open_requests import OpenRequests
 from coe.serving.replica_discovery import Addressable
 from coe.serving.router_config import LiveConfig, RouterSettings, check_live_change
 from coe.serving.self_check_alerts import SelfCheckAlerts
@@ -74,6 +75,7 @@ class BoundRouter(Addressable):
         if settings.scaling is None and capabilities.needs_autoscaling_for_stats():
             vars(self)["record_autoscaling_stats"] = None
 
+        self._open_requests = OpenRequests(now_s)
         self._initial_plan = config.plan
         self._config = config
         self._active = self._build_active_plan(config)
@@ -91,6 +93,7 @@ class BoundRouter(Addressable):
             config.plan, self._models, self._settings, self._cluster, sampler=sampler, tracer=self._tracer
         )
         active.totals.self_check_alerts = self._self_checks.alerts
+        active.totals.open_requests = self._open_requests
         return active
 
     def _build_frontend(self) -> Frontend:
@@ -184,10 +187,11 @@ class BoundRouter(Addressable):
     # --- Called by the frontend ---------------------------------------------------------------------------------------
 
     def _submit(self, items: Mapping[str, np.ndarray], timeout_s: float, on_answers: AnswersCallback) -> None:
-        self._active.submit(items, timeout_s, on_answers)
+        self._open_requests.submit(self._active.submit, items, timeout_s, on_answers)
 
     async def _answer(self, items: Mapping[str, np.ndarray], timeout_s: float) -> list[Answer | Unanswered]:
-        return await self._active.predict(items, timeout_s)
+        with self._open_requests.one_more(len(items)):
+            return await self._active.predict(items, timeout_s)
 
     def _record_rejection(self, error: Overloaded) -> None:
         self._active.record_rejection(error)

@@ -7,9 +7,10 @@ import pytest
 import coe
 from coe.cost import machines
 from coe.cost.machines import MODELS_HERE
-from coe.deploy.services.bills import ESTIMATED, ESTIMATED_PRICE, past_bills
+from coe.deploy.services.bills import ESTIMATED_PRICE, past_bills
 from coe.deploy.services.on_cluster import remember
 from coe.ledger import write_ledger
+from coe.ledger.report.findings.notes import LOCAL_RUN
 from coe.ledger.report.views.text import render_text
 from coe.project.store_entries import LEDGER
 from tests.ledger.report.records_case import record_hour, shared_plan
@@ -47,8 +48,8 @@ def report_on_one_hour(folder, offers):
             [GPU_NOTE],
             id="unused-gpu-type",
         ),
-        pytest.param([machine(MODELS_HERE)], [ESTIMATED, GPU_NOTE], id="local"),
-        pytest.param([machine(MODELS_HERE, "CPU-here", gpus=0)], [ESTIMATED], id="local-without-gpus"),
+        pytest.param([machine(MODELS_HERE)], [LOCAL_RUN, GPU_NOTE], id="local"),
+        pytest.param([machine(MODELS_HERE, "CPU-here", gpus=0)], [LOCAL_RUN], id="local-without-gpus"),
         pytest.param([machine("server")], [], id="another-machine"),
     ],
 )

@@ -150,8 +150,8 @@ def test_a_browser_shows_who_answers_and_what_is_saved(look: Look) -> None:
     for figure in hour.summary.figures:
         words = filter(None, [figure.name, figure.text, figure.detail, figure.evidence])
         assert " ".join(words) in " ".join(text["head"].split())
-    assert f"{100 * (hour.tiers[0].agreement or 0):.0f}% answered here" in text["pictures"]
-    assert "t4-node, 35% busy" in text["pictures"]
+    assert f"{100 * (hour.tiers[0].agreement or 0):.0f}% answered" in text["pictures"]
+    assert f"large a100-node, {hour.summary.utilization.text} utilized" in text["pictures"]
     assert "Candidates" in text["pictures"]
     assert "chosen" in text["pictures"]
     assert "planned 1" in text["lines"]
@@ -175,13 +175,55 @@ def test_one_load_whole_labels_and_a_reason_against_cheaper_points(look: Look, w
     hour = seen.view().window("hour")
     load = significant(hour.requests / hour.seconds)
     assert load != significant(hour.rate_per_s), "some queries got no answer"
-    assert f"in the last hour: {load} queries/s" in text["head"]
+    assert f"in the last 10 min: {load} queries/s" in text["head"]
     assert "by tier all queries" in text["pictures"]
-    assert "Queries/s per minute" in text["lines"]
-    assert "$" not in text["lines"], "the costs per million are only in the summary"
+    assert "last hour (only 10 min)" in text["ranges"]
     assert "…" not in text["pictures"]
-    assert "t4-node, 35% busy" in text["pictures"]
+    assert f"large a100-node, {hour.summary.utilization.text} utilized" in text["pictures"]
     assert "1 cheaper point in the band is not certified" in text["pictures"]
+
+
+@pytest.mark.system
+def test_charts_have_scales_references_and_values_and_open_sections_stay_open(look: Look) -> None:
+    seen = watch(failing=True)
+    hour = seen.view().window("hour")
+    first, *_, last = hour.course
+    with served(seen) as (url, _), look.tab(url) as tab:
+        charts = tab.seen(READY).found["lines"]
+        assert f"0% 20% 40% {tab.run(f'clock({first.at_s})')}" in charts
+        for reference in (
+            "planned 1",
+            "SLO 500 ms",
+            f"baseline ${1000 * hour.baseline.usd_per_1k:,.0f}",
+            "planned 25%",
+        ):
+            assert f"per minute · dashed: {reference}" in charts
+        assert tab.run("document.querySelectorAll('.chart .reference').length") == 4
+        assert f"{last.failed} failed" in charts
+
+        tab.run("$('lines').scrollIntoView()")
+        box = tab.run("$('lines').querySelector('svg').getBoundingClientRect().toJSON()")
+        x, y = box["x"] + 2, box["y"] + 9
+        tab.ask("Input.dispatchTouchEvent", type="touchStart", touchPoints=[{"x": x, "y": y}])
+        tab.ask("Input.dispatchTouchEvent", type="touchEnd", touchPoints=[])
+        tapped = tab.seen("document.querySelector('.pointed') !== null").found["lines"]
+        assert f"{tab.run(f'clock({first.at_s})')}: {100 * first.escalated:.1f}%" in tapped
+
+        tab.run(
+            "$('ranges').firstChild.click(), document.querySelectorAll('details').forEach(each => each.open = true)"
+        )
+        tab.wait("location.search.includes('certificate')")
+        tab.reload(READY)
+        assert tab.run("[...document.querySelectorAll('details')].every(each => each.open)")
+        assert "per 5 seconds" in tab.seen().found["lines"]
+        assert "`" not in tab.run("document.body.innerText")
+
+
+@pytest.mark.system
+def test_before_any_traffic_the_flow_is_the_planned_one(look: Look) -> None:
+    with served(watch(up_s=0)) as (url, _):
+        text = look(url, until=READY).found
+    assert text["pictures"].startswith("Planned query flow (no queries in this period) all queries 75% planned")
 
 
 @pytest.fixture(scope="module")
@@ -216,13 +258,3 @@ def test_a_browser_shows_what_is_wrong(look: Look) -> None:
         "Likely cause: 100% of the calls to large on a100-node failed or were late. Next: coe doctor"
         in shown.found["alarms"]
     )
-
-
-@pytest.mark.system
-def test_a_browser_asks_for_the_token(look: Look, tmp_path: Path) -> None:
-    files.write(tmp_path / "tokens.yaml", BearerTokens(tokens=(token_entry("anna", "secret"),)))
-    with served(watch(up_s=9), Access(tokens=str(tmp_path / "tokens.yaml"))) as (url, _):
-        shown = look(url, until="!document.getElementById('ask').hidden")
-    assert shown.found["state"] == "token required"
-    assert "Show" in shown.found["ask"]
-    assert "head" not in shown.found

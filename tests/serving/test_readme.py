@@ -12,7 +12,7 @@ from pathlib import Path
 import pytest
 
 from coe.cli.main import run
-from coe.deploy.services.bills import ESTIMATED
+from coe.ledger.report.findings.notes import LOCAL_RUN
 from coe.serving.cluster import local_cluster
 from coe.serving.cluster.labels import SERVE_ENV
 from coe.serving.cluster.local_cluster import free_port
@@ -77,7 +77,7 @@ def test_a_newcomer_goes_from_an_empty_folder_to_a_bill(tmp_path: Path, pytestco
     assert re.search(r"accuracy [\d.]+%; latency p50", reader.printed[bench])
     assert re.search(SAVING, shown["coe check"])[0] in bill
     assert re.search(r"cost +(\$[\d,]+ a month)", shown["coe check"])[1] in bill
-    assert ESTIMATED in bill
+    assert LOCAL_RUN in bill
 
 
 @pytest.mark.serving
@@ -120,7 +120,7 @@ def test_the_starter_runs_in_the_background_until_coe_down(tmp_path: Path) -> No
         assert '"answer":"inside"' in printed[f"curl localhost:{port}/predict"]
         assert re.search(r"accuracy [\d.]+%; latency p50", printed["coe bench"])
         assert re.search(r"^  nodes +a month +for$", printed["coe report"], flags=re.MULTILINE)
-        assert ESTIMATED in " ".join(done.stdout.split())
+        assert LOCAL_RUN in " ".join(done.stdout.split())
         assert not re.search("starting next to|restarting", done.stderr), "another load restarts nothing"
         state = local_cluster.current(folder / ".coe")
         assert state is not None

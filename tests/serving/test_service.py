@@ -2,10 +2,14 @@
 
 from __future__ import annotations
 
+import os
 import re
+import signal
 import threading
 import time
 from collections.abc import Iterator
+from concurrent.futures import ThreadPoolExecutor
+from contextlib import contextmanager
 
 import httpx
 import numpy as np
@@ -37,6 +41,7 @@ from coe.types.tables import PredictionTable
 from tests.serving.conftest import Deployed, ServePorts
 from tests.serving.service_case import Live, settled, table_plan
 from tests.support import factories
+from tests.support.browser import browser
 from tests.support.config_case import with_router_plan
 
 pytestmark = pytest.mark.serving
@@ -53,6 +58,7 @@ def live(
     table = factories.table(n=480)
     write_predictions(folder / "predictions.npz", table)
     found = table_plan(table, folder / "predictions.npz", test_fleet)
+    found = found.model_copy(update={"workload": found.workload.model_copy(update={"waits_for_slow_calls": True})})
     text = to_yaml(
         serve_config(
             found,
@@ -307,11 +313,50 @@ def test_the_plan_changes_live(live: Live, ray_session: str) -> None:
     assert sum(isinstance(r, Answer) and r.query_id.startswith("eager") for r in eagers) == len(live.table)
 
 
+@pytest.mark.system
+def test_the_dashboard_shows_a_paused_model_and_a_paused_router(live: Live) -> None:
+    items = [{"input": [row]} for row in range(len(live.table))]  # some escalate, whichever plan is served
+    large = [p.deployment for p in live.plan.placements if p.member == "large"]
+
+    with browser() as look, look.tab(live.url) as tab, ThreadPoolExecutor(1) as client:
+        tab.wait("view !== null")
+        with paused(*large):
+            reply = client.submit(httpx.post, f"{live.url}/predict", json={"items": items}, timeout=60)
+            waiting = tab.seen("view.overdue && document.querySelectorAll('h1.bad, .promises .bad').length > 1")
+            assert not reply.done()
+        assert waiting.found["head"].startswith("1 request is waiting beyond the SLO of 3.00 s")
+        assert reply.result().status_code == 200
+        tab.wait("!view.overdue")
+
+        with paused("router"):
+            stale = tab.seen("document.body.classList.contains('stale')")
+        assert stale.found["stale"].startswith("Not live: no response.")
+        tab.wait("$('stale').hidden")
+
+
+def replicas_of(deployment: str) -> list[dict]:
+    """What Serve knows of a deployment's replicas."""
+    details = ray.get(_get_global_client()._controller.get_serve_instance_details.remote())
+    return details["applications"]["coe"]["deployments"][deployment]["replicas"]
+
+
+@contextmanager
+def paused(*deployments: str) -> Iterator[None]:
+    """Pause the processes of some deployments' replicas."""
+    pids = [replica["pid"] for deployment in deployments for replica in replicas_of(deployment)]
+    for pid in pids:
+        os.kill(pid, signal.SIGSTOP)
+    try:
+        yield
+    finally:
+        for pid in pids:
+            os.kill(pid, signal.SIGCONT)
+
+
 def router_id(address: str) -> str:
     """The replica of the router."""
     assert address
-    details = ray.get(_get_global_client()._controller.get_serve_instance_details.remote())
-    (replica,) = details["applications"]["coe"]["deployments"]["router"]["replicas"]
+    (replica,) = replicas_of("router")
     return str(replica["replica_id"])
 
 

@@ -17,7 +17,7 @@ from coe.io.storage import files
 from coe.io.storage.migrations.plans import has_estimated_price
 from coe.ledger import LedgerReader
 from coe.ledger.reading import readers_by_plan, refuse_if_unwritten, unwritten_notes
-from coe.ledger.report.findings.notes import cluster_notes
+from coe.ledger.report.findings.notes import LOCAL_RUN, cluster_notes
 from coe.ledger.report.pricing.bill import Bill
 from coe.ledger.report.pricing.cloud_lines import cloud_lines
 from coe.ledger.report.pricing.timeline import is_autoscaled
@@ -40,7 +40,6 @@ if TYPE_CHECKING:
 
 BENCH = "bench.json"
 """The file in `.coe` with the last run of `coe bench`."""
-ESTIMATED = "All models ran on one machine; costs are estimates for the planned instance types."
 NOT_AUTOSCALED = "This machine cannot autoscale, so both sides are priced as fixed fleets."
 ESTIMATED_PRICE = (
     "The price of this machine is an estimate, based on a similar instance type. "
@@ -251,7 +250,7 @@ def _coverage_note(bill: Report) -> str:
 def _notes_on_this_machine(plan: Plan) -> Iterator[str]:
     """Yield notes on this machine's estimated price and its GPUs. Other nodes are described by their instance type."""
     if is_estimate(plan):
-        yield ESTIMATED if is_local(plan) else ESTIMATED_PRICE
+        yield LOCAL_RUN if is_local(plan) else ESTIMATED_PRICE
     if plan.month is not None and plan.month.is_autoscaled and not is_autoscaled(plan):
         yield f"{NOT_AUTOSCALED} With autoscaling: {Command('check')}"
 

@@ -17,7 +17,14 @@ from coe.ledger.report.findings.monitoring import (
     shadow_findings,
     shift_alert,
 )
-from coe.ledger.report.findings.notes import client_notes, cluster_notes, report_notes, report_warnings, router_notes
+from coe.ledger.report.findings.notes import (
+    LOCAL_RUN,
+    client_notes,
+    cluster_notes,
+    report_notes,
+    report_warnings,
+    router_notes,
+)
 from coe.ledger.report.findings.precision import precision_notes
 from coe.ledger.report.findings.promises import check_promises
 from coe.ledger.report.findings.quality import Quality, claim_in_words, judge
@@ -28,12 +35,13 @@ from coe.ledger.report.findings.transfer import describe_transfer, served_transf
 from coe.ledger.report.pricing.baseline import compare, speeds_in
 from coe.ledger.report.pricing.bill import Bill, price_usage
 from coe.ledger.report.pricing.measured_baseline import BaselineSolver
-from coe.ledger.report.pricing.timeline import build_timeline
+from coe.ledger.report.pricing.timeline import build_timeline, is_local
 from coe.ledger.report.reach import measure_reach
 from coe.ledger.report.sums.audits import audited_by_hour
 from coe.ledger.report.sums.ledger_totals import LedgerTotals, added_up, gather
 from coe.ledger.report.sums.quantile_sketch import QuantileSketch
 from coe.ledger.report.sums.running_totals import RunningTotals
+from coe.ledger.report.sums.tier_flow import tier_flow
 from coe.ledger.report.sums.usage import Usage
 from coe.ledger.report.types import Latency, Report, ServedQueries
 from coe.types import Plan
@@ -108,8 +116,8 @@ def summarised(
     return _assemble(plan, usage, bill, latency, quality, max(unaccounted, gathered.missing_answers), notes, solver)
 
 
-def report_so_far(running: RunningTotals, notes: Sequence[str] = ()) -> Report:
-    """Report on the sums of a running service, with further notes for the reader.
+def report_so_far(running: RunningTotals, warnings: Sequence[str] = ()) -> Report:
+    """Report on the sums of a running service, with further warnings for the reader.
 
     Raises:
         InvalidInput: Nothing is recorded yet, or the sums are those of one router among several.
@@ -127,7 +135,11 @@ def report_so_far(running: RunningTotals, notes: Sequence[str] = ()) -> Report:
     quality = Quality(audits=running.audits.figures(bill.audits_usd))
 
     report = _assemble(running.plan, usage, bill, latency, quality)
-    return report.model_copy(update={"notes": (*report.notes, *notes, *router_notes())})
+    if is_local(running.plan):
+        warnings = (*warnings, LOCAL_RUN)
+
+    notes = (*report.notes, *warnings, *router_notes())
+    return report.model_copy(update={"notes": notes, "warnings": (*warnings, *report.warnings)})
 
 
 def _assemble(
@@ -152,6 +164,7 @@ def _assemble(
         degraded=usage.totals.degraded,
         without=dict(usage.totals.without) or None,
         causes=dict(usage.totals.causes) or None,
+        failed_after_escalation=tier_flow(plan, usage).queries - usage.totals.answers,
         other=usage.other_answers,
         unaccounted=unaccounted,
         rate_per_s=usage.served_per_s,

@@ -98,7 +98,7 @@ class Summary(FrozenModel):
         utilization: The load of the busiest deployment, as a fraction of its throughput in full batches.
         accuracy: The accuracy. Without labels, it is the fraction of the answers that differ from the reference
             model's, and None if the plan is that model.
-        guarantee: The certificate, as a sentence.
+        guarantee: The certificate, as a sentence. Another one counts any served answers that it does not cover.
         costs: The parts of `cost`.
     """
 
@@ -169,14 +169,20 @@ def baseline_figure(month: Monthly, rate_per_s: float, basis: str = "") -> Summa
     return cost_figure("baseline", month.single_usd, rate_per_s, Evidence("estimated", basis))
 
 
+def escalation_tier(cascade: Cascade) -> int | None:
+    """Return the last tier that answers any queries; None if no query is escalated to it."""
+    tiers = len(cascade.unmonitored.tiers)
+    return None if tiers == 1 or cascade.shadow_of is not None else tiers - 1
+
+
 def escalated_figure(cascade: Cascade, reach: Sequence[float], evidence: Evidence) -> SummaryFigure | None:
     """Return the share of the queries that reach the last tier which answers any."""
-    tiers = cascade.unmonitored.tiers
-    if len(tiers) == 1 or cascade.shadow_of is not None:
+    tier = escalation_tier(cascade)
+    if tier is None:
         return None
 
-    share = reach[len(tiers) - 1]
-    detail = f"of the queries reach {' + '.join(tiers[-1].members)}"
+    share = reach[tier]
+    detail = f"of the queries reach {' + '.join(cascade.unmonitored.tiers[tier].members)}"
     return SummaryFigure(name="escalated", value=share, text=f"{share:.0%}", detail=detail, **evidence._asdict())
 
 

@@ -23,6 +23,10 @@ from coe.types.workloads import TransferSaving
 from coe.utils.frames import to_frame
 
 Basis = Literal["usage", "allocation"]
+BASES_IN_WORDS = (
+    "Usage is the cost of the time that models were busy, plus fees. "
+    "Allocation is what you pay: it adds the routers and the idle time of the nodes."
+)
 Role = Literal["cascade", "best single model", "reference"]
 
 
@@ -64,7 +68,7 @@ class PromiseResult(FrozenModel):
 class ServedQueries(ExtendedModel):
     """Numbers of queries by outcome."""
 
-    added: ClassVar[tuple[str, ...]] = ("starting", "startup_s", "without", "causes")
+    added: ClassVar[tuple[str, ...]] = ("starting", "startup_s", "without", "causes", "failed_after_escalation")
     requests: Count
     answered: Count
     failed: Count
@@ -85,6 +89,8 @@ class ServedQueries(ExtendedModel):
     """The part of the window in which they were loading. It is billed."""
     causes: dict[str, Count] | None = None
     """The rejected, failed and degraded queries by recorded cause. With the prefix `late:`, the late answers."""
+    failed_after_escalation: Count = 0
+    """The part of `failed` that the first tier had escalated."""
 
 
 class AccuracyRow(FrozenModel):
@@ -135,7 +141,7 @@ class Mismatch(FrozenModel):
 
 
 class TierRow(FrozenModel):
-    """One tier: planned and observed figures. Shares are of all answered queries."""
+    """One tier: planned and observed figures. Shares are of the queries that were answered or escalated."""
 
     tier: Count
     members: tuple[Name, ...]
@@ -221,9 +227,10 @@ class NodeRow(FrozenModel):
     """Age of the price at the end of the window."""
 
 
-class MeteredCost(FrozenModel):
+class MeteredCost(ExtendedModel):
     """Dollars on one basis. Per 1,000 is None where nothing was answered, correct is None where no label is known."""
 
+    added: ClassVar[tuple[str, ...]] = ("usd_per_1k_planned", "usd_per_1k_correct_planned")
     basis: Basis
     usd: NotNegative
     """Dollars in the window."""
@@ -234,6 +241,9 @@ class MeteredCost(FrozenModel):
     usd_per_1k_predicted: NotNegative
     """The plan's dollars; on allocation, those of the planned nodes at the observed load."""
     usd_per_1k_correct_predicted: NotNegative
+    usd_per_1k_planned: NotNegative | None = None
+    """The plan's dollars at the planned load; None if a stored report lacks them."""
+    usd_per_1k_correct_planned: NotNegative | None = None
 
 
 class Saving(FrozenModel):
@@ -394,7 +404,7 @@ class Replanning(FrozenModel):
 class BaselineCost(ExtendedModel):
     """The baseline on the traffic of a window, on the nodes that it would have needed. Every view shows this saving."""
 
-    added: ClassVar[tuple[str, ...]] = ("measured_on",)
+    added: ClassVar[tuple[str, ...]] = ("measured_on", "sizing")
     name: str
     """In words, such as ``large alone``."""
     usd: NotNegative | None
@@ -406,6 +416,8 @@ class BaselineCost(ExtendedModel):
     """What the service's misclassifications cost more than the baseline's, if they have a price."""
     measured_on: str = ""
     """The device on which its speed was measured; empty if its cost rests on the plan's timings."""
+    sizing: str = ""
+    """A sentence on the loads at which its nodes change; empty unless it is priced below the planned load."""
 
 
 class LiveClass(FrozenModel):

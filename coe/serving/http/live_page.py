@@ -2,7 +2,7 @@
 
 All of them read the router's live totals, so their cost does not grow with the number of queries. The page is one file that loads
 nothing from elsewhere. It contains no figures and so needs no token; where the service has tokens, it asks for one and sends it
-along.
+along. A link cannot do that, so `/?page=report` fetches the report with the token and shows it.
 """
 
 from __future__ import annotations
@@ -43,11 +43,14 @@ def mount(
     all_metrics: gives the metrics of every router of the service; None where there is one.
     """
     html, policy = page("coe.serving.http")
-    headers = {"content-security-policy": policy, "cache-control": "no-cache", "x-content-type-options": "nosniff"}
+    _, report_policy = page("coe.serving.http", allows_other_styles=True)
+    headers = {"cache-control": "no-cache", "x-content-type-options": "nosniff"}
 
-    async def live_page() -> Response:
+    async def live_page(request: Request) -> Response:
         """The live dashboard."""
-        return HTMLResponse(html, headers=headers)
+        shows_report = request.query_params.get("page") == "report"
+        rules = {"content-security-policy": report_policy if shows_report else policy}
+        return HTMLResponse(html, headers=headers | rules)
 
     async def live_json(request: Request) -> Response:
         """The dashboard's data for the last minute, the last hour and the time since start."""

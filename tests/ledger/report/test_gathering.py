@@ -118,7 +118,12 @@ def check_queries(report, asked, records, window):
     assert served.answered - served.unaccounted + served.other == oracle.answers_between(records, *window)
 
     if answered:
-        assert report.tiers[1].reach == sum(query.tier == 1 for query in answered) / len(answered)
+        # A fallback was escalated too. In a benchmark, only the ledger knows which answers were fallbacks.
+        ids = {query.item for query in answered}
+        in_window = [r for r in records if isinstance(r, Answer) and window[0] <= r.done_s <= window[1]]
+        fallbacks = sum((r.tier, r.status) == (0, "fallback") and r.query_id in ids for r in in_window)
+        late = sum(query.tier == 1 for query in answered)
+        assert report.tiers[1].reach == min(1.0, (late + fallbacks) / len(answered))
     if asked:
         latency = report.latency
         assert [latency.p50_s, latency.p95_s, latency.max_s] == [oracle.latency_s(asked, p) for p in (50, 95, 100)]

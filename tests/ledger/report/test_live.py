@@ -94,8 +94,9 @@ def test_sketches_add_up() -> None:
 
 
 @pytest.mark.slow
-def test_memory_does_not_grow_with_the_records() -> None:
+def test_memory_does_not_grow_with_the_records(monkeypatch: pytest.MonkeyPatch) -> None:
     """Two hours at 2 queries per second, then two hours more: windows and sums are as large as before."""
+    monkeypatch.setattr("coe.ledger.report.sums.running_totals.PLOTTED_HOURS", 2)
     rng = np.random.default_rng(2)
     running = RunningTotals(case.plan(), case.EPOCH_S)
     sizes = []

@@ -1,5 +1,5 @@
 "use strict";
-// What both live pages are made of: elements, figures in words, pictures, the address, and the question for new figures.
+// What both live pages are made of: elements, figures in words, the address, and pictures.
 const $ = id => document.getElementById(id);
 const SVG = "http://www.w3.org/2000/svg", none = "–";
 
@@ -14,6 +14,7 @@ function make(node, attributes, kids) {
 const h = (tag, attributes, ...kids) => make(document.createElement(tag), attributes, kids);
 const s = (tag, attributes, ...kids) => make(document.createElementNS(SVG, tag), attributes, kids);
 const outside = text => h("bdi", {dir: "auto"}, text);  // a name from outside, in whatever script
+const prose = text => outside(text.split(/`([^`]+)`/).map((part, n) => n % 2 ? h("code", {}, part) : part));  // with code in backticks
 
 // --- Updates that take neither focus nor selection nor place: what is the same stays, and only the rest is changed.
 const keyOf = node => node.nodeType === 1 ? node.nodeName + (node.getAttribute("data-key") ?? "") : node.nodeName;
@@ -55,6 +56,7 @@ const figure = (x, digits = 3) => !isKnown(x) ? none : x === 0 ? "0" : Math.abs(
 const percent = (x, digits = 0) => !isKnown(x) ? none : (100 * x).toFixed(digits) + "%";
 const usd = x => !isKnown(x) ? none : (x < 0 ? "−$" : "$") + (Math.abs(x) >= 99.995 ? many(Math.abs(x))
   : Math.abs(x).toFixed(Math.abs(x) >= .0995 || x === 0 ? 2 : Math.min(9, 2 - Math.floor(Math.log10(Math.abs(x))))));
+const perMillion = usd_per_1k => usd(isKnown(usd_per_1k) ? 1000 * usd_per_1k : null);
 const seconds = t => !isKnown(t) ? none : t < 1 ? figure(1000 * t) + " ms" : figure(t) + " s";
 const span = t => t < 120 ? Math.round(t) + " s" : t < 7200 ? Math.round(t / 60) + " min" : t < 172800 ? Math.round(t / 3600) + " h" : Math.round(t / 86400) + " days";
 const clock = (at_s, withDay) => new Date(1000 * at_s).toLocaleString("en-GB", withDay ? {day: "numeric", month: "short", hour: "2-digit", minute: "2-digit"} : {hour: "2-digit", minute: "2-digit"});
@@ -66,6 +68,13 @@ const shown = name => new URLSearchParams(location.search).get(name);
 function link(changes) {
   const query = new URLSearchParams(location.search);
   for (const [name, value] of Object.entries(changes)) value === null ? query.delete(name) : query.set(name, value);
+  return "?" + query;
+}
+const isOpen = section => new URLSearchParams(location.search).getAll("open").includes(section);
+function linkWith(section, opens) {
+  const query = new URLSearchParams(location.search), others = query.getAll("open").filter(each => each !== section);
+  query.delete("open");
+  for (const each of opens ? [...others, section] : others) query.append("open", each);
   return "?" + query;
 }
 document.addEventListener("click", event => {
@@ -91,36 +100,4 @@ function pathOf(points, x, y) {
     else pen = "M";
   }
   return path;
-}
-
-// --- New figures
-let token = sessionStorage.getItem("coe-token"), answeredAt = 0, waits = null, EVERY_MS = 2000, HIDDEN_MS = 30000;
-const headers = () => token ? {Authorization: "Bearer " + token} : {};
-function say(text, kind) {
-  fill($("state"), text);
-  $("state").className = kind;
-}
-async function ask(where) {
-  const response = await fetch(where, {headers: headers(), cache: "no-store"});
-  $("ask").hidden = response.status !== 401;
-  if (response.status === 401) say("token required", "lost");
-  else if (!response.ok) throw new Error(`HTTP ${response.status}`);
-  else return response.text();
-}
-async function keepAsking(where, take) {
-  clearTimeout(waits);
-  try {
-    const text = await ask(where());
-    if (text !== undefined) {
-      answeredAt = Date.now();
-      say("live", "live");
-      take(text);
-    }
-  } catch (error) {
-    if (!(error instanceof TypeError || /^HTTP/.test(error.message))) throw error;
-    say(answeredAt ? `no response for ${span((Date.now() - answeredAt) / 1000)}` : "no response", "lost");
-  } finally {
-    clearTimeout(waits);
-    waits = setTimeout(() => keepAsking(where, take), document.hidden ? HIDDEN_MS : EVERY_MS);
-  }
 }

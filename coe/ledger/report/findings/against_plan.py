@@ -6,8 +6,9 @@ from collections.abc import Iterable, Iterator, Sequence
 
 from coe.cost.model import SECONDS_PER_HOUR
 from coe.ledger.report.findings.quality import Quality, row_of
-from coe.ledger.report.pricing.baseline import Comparison, planned_usd_per_hour
+from coe.ledger.report.pricing.baseline import Comparison, planned_usd_per_1k, planned_usd_per_hour
 from coe.ledger.report.pricing.bill import Bill, per_1k
+from coe.ledger.report.sums.tier_flow import tier_flow
 from coe.ledger.report.sums.usage import Usage
 from coe.ledger.report.types import Basis, BestSingle, CallRow, MeteredCost, PlannedAndMetered, Saving, TierRow
 from coe.types import Plan, Tier
@@ -16,20 +17,23 @@ from coe.types import Plan, Tier
 
 
 def metered_costs(plan: Plan, usage: Usage, bill: Bill, quality: Quality) -> tuple[MeteredCost, MeteredCost]:
-    """Return the bill on the bases of usage and of allocation. The planned allocation follows the observed load."""
+    """Return the bill on the bases of usage and of allocation. The predicted allocation follows the observed load."""
     hours = usage.window.hours
 
-    def cost(basis: Basis, usd: float, planned_per_hour: float, planned_per_1k: float) -> MeteredCost:
+    def cost(basis: Basis, usd: float, predicted_per_hour: float, predicted_per_1k: float) -> MeteredCost:
         usd_per_1k = per_1k(usd, usage.answers)
+        planned_per_1k = planned_usd_per_1k(plan, basis)
         return MeteredCost(
             basis=basis,
             usd=usd,
             usd_per_hour=usd / hours if hours else None,
             usd_per_1k=usd_per_1k,
             usd_per_1k_correct=_per_correct(usd_per_1k, quality.observed),
-            usd_per_hour_predicted=planned_per_hour,
-            usd_per_1k_predicted=planned_per_1k,
-            usd_per_1k_correct_predicted=_per_correct(planned_per_1k, plan.stats.accuracy) or 0.0,
+            usd_per_hour_predicted=predicted_per_hour,
+            usd_per_1k_predicted=predicted_per_1k,
+            usd_per_1k_correct_predicted=_per_correct(predicted_per_1k, plan.stats.accuracy) or 0.0,
+            usd_per_1k_planned=planned_per_1k,
+            usd_per_1k_correct_planned=_per_correct(planned_per_1k, plan.stats.accuracy),
         )
 
     usd_per_hour = planned_usd_per_hour(plan, usage)
@@ -101,11 +105,11 @@ def _per_correct(usd: float | None, accuracy: float | None) -> float | None:
 def tier_rows(plan: Plan, usage: Usage, bill: Bill, quality: Quality) -> Iterator[TierRow]:
     """Yield the reach, the escalations and the dollars of each tier."""
     stats = plan.stats
-    answers = usage.totals.answers
+    flow = tier_flow(plan, usage)
 
     for number, tier in enumerate(plan.cascade.tiers):
-        reached = usage.totals.arrived(number)
-        accepted = usage.totals.answered[number]
+        reached = flow.reached[number]
+        accepted = flow.accepted[number]
         calls = [row for row in bill.calls if row.tier == number]
 
         yield TierRow(
@@ -113,11 +117,11 @@ def tier_rows(plan: Plan, usage: Usage, bill: Bill, quality: Quality) -> Iterato
             members=tier.members,
             rule=rule_in_words(tier),
             reach_predicted=stats.reach[number],
-            reach=reached / answers if answers else None,
+            reach=reached / flow.queries if flow.queries else None,
             accepted_predicted=stats.accepted[number],
-            accepted=accepted / answers if answers else None,
+            accepted=accepted / flow.queries if flow.queries else None,
             escalated_predicted=_escalated(stats.accepted[number], stats.reach[number]) or 0.0,
-            escalated=_escalated(accepted, reached),
+            escalated=_escalated(reached if tier is plan.cascade.tiers[-1] else accepted, reached),
             accuracy_predicted=stats.accuracy_accepted[number],
             accuracy=None if quality.by_tier is None else quality.by_tier[number],
             usd_per_1k_predicted=sum(row.usd_per_1k_predicted for row in calls),

@@ -26,6 +26,7 @@ UNMETERED = 0.01
 """Share of node time without a span above which a note says so."""
 SPARE_REPLICAS = 0.5
 """The mean difference from a deployment's planned replicas from which a note advises on them."""
+LOCAL_RUN = "All models ran on one machine; costs are estimates for the planned instance types."
 
 
 def report_notes(

@@ -30,6 +30,7 @@ from coe.ledger.report.summary import (
     utilization_figure,
     with_other_costs,
 )
+from coe.ledger.report.sums.tier_flow import tier_flow
 from coe.ledger.report.sums.usage import Usage
 from coe.router.audits import audits_can_refute
 from coe.types import Placement, Plan
@@ -73,9 +74,9 @@ def served_summary(
     if comparison.load_per_s > (1 + SAME) * usage.rate_per_s:  # the bill's own figure includes that time
         cost = cost.model_copy(update={"detail": f"{cost.detail} after the start-up"})
 
-    answers = usage.totals.answers
-    reach = [usage.totals.arrived(tier) / answers for tier in range(len(plan.cascade.tiers))] if answers else None
-    traffic = SIMULATED if is_simulated else _measured_on(answers)
+    flow = tier_flow(plan, usage)
+    reach = flow.reach
+    traffic = SIMULATED if is_simulated else _measured_on(flow.queries)
 
     return Summary(
         tiers=planned.tiers if reach is None else summary_tiers(plan, reach),
@@ -86,9 +87,19 @@ def served_summary(
         escalated=planned.escalated if reach is None else escalated_figure(plan.cascade, reach, traffic),
         utilization=_highest_utilization(plan, comparison.plan, usage, speeds),
         accuracy=_served_accuracy(plan, quality) or planned.accuracy,
-        guarantee=planned.guarantee,
+        guarantee=" ".join(filter(None, [planned.guarantee, _uncovered(plan, usage)])),
         costs=with_other_costs(plan, month, _rents(plan, bill)),
     )
+
+
+def _uncovered(plan: Plan, usage: Usage) -> str:
+    """Count the answers that the certificate does not cover; empty if there are none."""
+    degraded = usage.totals.degraded
+    if not degraded or plan.cascade.certificate is None:
+        return ""
+
+    answers = "1 degraded answer" if degraded == 1 else f"{degraded:,} degraded answers"
+    return f"This does not cover {answers} of {usage.totals.answers:,}."
 
 
 def _measured_on(count: int, singular: str = "query", plural: str = "queries") -> Evidence:
@@ -118,23 +129,23 @@ def _rents(plan: Plan, bill: Bill) -> list[SummaryCost]:
     return costs
 
 
+def utilization(plan: Plan, placement: Placement, usage: Usage, speeds: Sequence[Speed]) -> float:
+    """Return the load of a deployment, as a fraction of its throughput at its measured or planned speed."""
+    slowdown = next((speed.factor for speed in speeds if speed.placement.deployment == placement.deployment), 1.0)
+    return slowdown * _utilization_at_planned_speed(plan, placement, usage)
+
+
 def _highest_utilization(plan: Plan, served_plan: Plan, usage: Usage, speeds: Sequence[Speed]) -> SummaryFigure:
-    """Return the highest load of a deployment, as a fraction of its throughput at its measured or planned speed."""
-    slowdowns = {speed.placement.deployment: speed.factor for speed in speeds}
-
-    def utilization(placement: Placement) -> float:
-        return _utilization_at_planned_speed(plan, placement, usage) * slowdowns.get(placement.deployment, 1.0)
-
-    busiest = max(plan.placements, key=utilization)
-    is_measured = busiest.deployment in slowdowns
+    busiest = max(plan.placements, key=lambda placement: utilization(plan, placement, usage, speeds))
+    is_measured = any(speed.placement.deployment == busiest.deployment for speed in speeds)
     evidence = Evidence("measured") if is_measured else Evidence("estimated", "from the load")
-    return utilization_figure(served_plan, busiest, utilization(busiest), evidence)
+    return utilization_figure(served_plan, busiest, utilization(plan, busiest, usage, speeds), evidence)
 
 
 def _utilization_at_planned_speed(plan: Plan, placement: Placement, usage: Usage) -> float:
     """Scale a deployment's planned utilization to the items that it received, which include audits."""
     calls = usage.totals.calls.get((plan.cascade.tier_of(placement.member), placement.member, placement.node_type))
-    if calls is None:
+    if calls is None or not usage.served_s:
         return 0.0
 
     items_per_s = usage.routers * calls.items / usage.served_s / usage.window.clusters

@@ -110,7 +110,8 @@ def _likely_cause(report: Report) -> str:
         )
         for row in report.calls
     )
-    tiers = [TierSeen((tier.accepted or 0.0) * served.answered, tier.reach_predicted) for tier in report.tiers]
+    decided = served.answered + served.failed_after_escalation
+    tiers = [TierSeen((tier.accepted or 0.0) * decided, tier.reach_predicted) for tier in report.tiers]
 
     arriving_per_s = served.rate_per_s * served.requests / max(1, served.answered)
     is_autoscaled = report.timeline is not None

@@ -9,6 +9,7 @@ from coe.cost import formatting
 from coe.ledger.report.findings.causes import CallsSeen, TierSeen, likely_cause
 from coe.ledger.report.findings.monitoring import recovery_steps
 from coe.ledger.report.findings.replanning import speed_rows
+from coe.ledger.report.live.overdue import overdue_alert
 from coe.ledger.report.live.types import Alert, AlertKind, LiveView, LiveWindow
 from coe.ledger.report.pricing.timeline import is_autoscaled
 from coe.ledger.report.speeds import measure_speeds
@@ -36,6 +37,9 @@ def alerts(
     samples_inputs: bool = False,
 ) -> Iterator[Alert]:
     """Yield the alerts, most serious first. See `live_view` for the arguments."""
+    if view.overdue:
+        yield Alert(kind="overdue", text=overdue_alert(view.overdue))
+
     steps = recovery_steps(running.plan, samples_inputs=samples_inputs)
     if view.audits is not None and view.audits.verdict == "drift":
         text = (

@@ -9,7 +9,7 @@ from coe.cost.money import Monthly
 from coe.cost.savings import SavingBreakdown, WaterfallStep
 from coe.ledger.report.summary import Summary
 from coe.ledger.report.sums.audits import Audited
-from coe.ledger.report.types import BaselineCost, Basis, MeasuredSpeed, Replanning, Timeline
+from coe.ledger.report.types import BASES_IN_WORDS, BaselineCost, Basis, MeasuredSpeed, Replanning, Timeline
 from coe.types import Count, Fraction, FrozenModel, Name, NotNegative, OpenFraction, Positive, Tried
 from coe.types.shift import ShiftStatus
 
@@ -24,6 +24,7 @@ AlertKind = Literal[
     "latency",
     "ledger",
     "load",
+    "overdue",
     "pending_replicas",
     "routers",
     "self_check",
@@ -59,15 +60,22 @@ class LiveTier(FrozenModel):
     members: tuple[Name, ...]
     rule: str
     arrivals: Count
-    """Answered queries that arrived at the tier."""
+    """Answered queries that were sent to the tier, whether or not it replied."""
+    reach: Fraction | None
+    """The share of all queries that were sent to it, as in a report."""
+    reach_planned: Fraction
+    lost: Count
+    """Escalated queries that failed at this tier or a later one."""
     arrivals_per_s: NotNegative
     answers: Count
+    """Its answers, including `fallback`."""
     escalations: Count
     agreement: Fraction | None
     """Share of them that was answered here, since the members agreed well enough."""
     agreement_planned: Fraction | None
     degraded: Count
     fallback: Count
+    """Queries that it escalated, and then answered because no later tier did."""
     p50_s: NotNegative | None
     """Median response time of the queries that were answered here."""
     p99_s: NotNegative | None
@@ -97,17 +105,22 @@ class LiveCalls(FrozenModel):
     cancelled: NotNegative
     busy: NotNegative | None = None
     """Busy share of the planned replicas' time; None for a hosted model."""
+    utilization: NotNegative | None = None
+    """That of its deployment, as in a summary; None for an API without a known capacity."""
 
 
 class LiveMoment(FrozenModel):
-    """A minute of the last hour; None where nothing was answered."""
+    """A step of the time charts. A figure is None if too few queries were answered for it."""
 
     at_s: float
+    seconds: NotNegative
     rate_per_s: NotNegative
-    p99_s: NotNegative | None
+    """The load, including failed queries."""
+    failed: Count
+    latency_s: NotNegative | None
+    """The latency at the SLO's quantile."""
     usd_per_1k: NotNegative | None
-    early: Fraction | None
-    """Share of the answers that came before the last tier."""
+    escalated: Fraction | None
 
 
 class LiveCost(FrozenModel):
@@ -119,7 +132,7 @@ class LiveCost(FrozenModel):
     usd_per_hour_planned: NotNegative
     usd_per_1k: NotNegative | None
     usd_per_1k_planned: NotNegative
-    """The plan's dollars per 1,000 queries, at the planned load."""
+    """The plan's dollars per 1,000 queries, at the planned load, as in a report."""
     baseline_usd_per_1k: NotNegative | None
     """The single model's dollars; on allocation, its planned nodes rented for the same time, and fees."""
     saved: float | None
@@ -131,6 +144,8 @@ class LiveWindow(FrozenModel):
     """Figures of a period that ends now."""
 
     name: WindowName
+    is_partial: bool = False
+    """Whether the service started or was updated within this minute or hour, of which it has only the rest."""
     since_s: float
     seconds: NotNegative
     startup_s: NotNegative = 0.0
@@ -138,6 +153,8 @@ class LiveWindow(FrozenModel):
     requests: Count
     answers: Count
     failed: Count
+    degraded: Count = 0
+    """Answers that the certificate does not cover."""
     rate_per_s: NotNegative
     p50_s: NotNegative | None
     """None where nothing was answered, or half of the requests failed."""
@@ -163,6 +180,8 @@ class LiveWindow(FrozenModel):
     """Time within which the promised share of the requests was answered; None where fewer were."""
     shortfall: str = ""
     """If the window missed the SLO, the sentence that the page shows before `headline`."""
+    course: tuple[LiveMoment, ...] = ()
+    """The window step by step. The time since the start reaches back three days at most."""
 
 
 class LiveView(FrozenModel):
@@ -186,9 +205,14 @@ class LiveView(FrozenModel):
     """Share of all requests so far that were answered within the promise."""
     planned_rate_per_s: Positive
     """This router's part of the planned load."""
+    escalated_planned: Fraction | None = None
+    """The planned value of the summary's `escalated`."""
     windows: tuple[LiveWindow, ...]
     waiting: tuple[Count, ...]
     """Queries in each tier's queue."""
+    overdue: str = ""
+    """If requests are still waiting beyond the SLO, the sentence that the page shows before all others."""
+    cost_bases: str = BASES_IN_WORDS
     audits: Audited | None = None
     certificate: str
     accuracy: str = ""
@@ -206,8 +230,6 @@ class LiveView(FrozenModel):
     """`agreement` where the reference's answers stand in for labels."""
     least_accuracy: float | None = None
     """The accuracy among these that keeps the promise; None where the reference is not among them."""
-    course: tuple[LiveMoment, ...] = ()
-    """The last hour, minute by minute."""
     timeline: Timeline | None = None
     """The nodes against the load in the last hour by the minute, and in the last days by the hour; None for a fixed
     fleet, and in the view of one router among several.

@@ -13,35 +13,39 @@ from coe.cost import formatting
 from coe.cost.applications import baseline_scaling_notes
 from coe.cost.money import SAME
 from coe.cost.savings import saving_breakdown
+from coe.errors import Command
 from coe.ledger.report.findings.against_plan import rule_in_words
 from coe.ledger.report.findings.headline import below_headline, headline
 from coe.ledger.report.findings.latency import running_latency
 from coe.ledger.report.findings.monitoring import needs_monitoring, not_monitored, shadow_findings, shift_alert
-from coe.ledger.report.findings.notes import hourly_load_notes, startup_notes
+from coe.ledger.report.findings.notes import LOCAL_RUN, hourly_load_notes, startup_notes
 from coe.ledger.report.findings.quality import Quality, claimed
 from coe.ledger.report.findings.replanning import replanning, speed_rows
-from coe.ledger.report.findings.served_summary import served_summary
+from coe.ledger.report.findings.served_summary import served_summary, utilization
 from coe.ledger.report.findings.shortfall import describe_missed_slo
 from coe.ledger.report.live.alerts import alerts
-from coe.ledger.report.live.types import LiveCalls, LiveCost, LiveMoment, LiveTier, LiveView, LiveWindow, WindowName
-from coe.ledger.report.pricing.baseline import Comparison, compare
+from coe.ledger.report.live.course import course
+from coe.ledger.report.live.overdue import Overdue, describe_overdue
+from coe.ledger.report.live.types import LiveCalls, LiveCost, LiveTier, LiveView, LiveWindow, WindowName
+from coe.ledger.report.pricing.baseline import Comparison, compare, planned_usd_per_1k
 from coe.ledger.report.pricing.bill import Bill, per_1k, price_usage, rent_usd
 from coe.ledger.report.pricing.measured_baseline import with_measured_baseline
-from coe.ledger.report.pricing.timeline import build_timeline, is_autoscaled
+from coe.ledger.report.pricing.timeline import build_timeline, is_autoscaled, is_local
 from coe.ledger.report.reach import measure_reach
 from coe.ledger.report.speeds import Speed, measure_speeds
+from coe.ledger.report.summary import escalation_tier
 from coe.ledger.report.sums.activity import MINUTE_S
 from coe.ledger.report.sums.audits import Audited
 from coe.ledger.report.sums.running_totals import RunningTotals, Sums
+from coe.ledger.report.sums.tier_flow import tier_flow
 from coe.ledger.report.sums.usage import Usage
 from coe.ledger.report.types import Basis, CallRow, Replanning
-from coe.types import Plan
+from coe.types import Placement, Plan
 from coe.types.base import significant
 from coe.types.sums import HOUR_S
 
 PERIODS: dict[WindowName, str] = {"minute": "in the last minute", "hour": "in the last hour", "all": "since startup"}
-MIN_MOMENT_S = 15.0
-"""The shortest part of a minute that is plotted."""
+LENGTHS_S: dict[WindowName, float] = {"minute": MINUTE_S, "hour": HOUR_S}
 
 SIMULATED_ROUTER = "simulated"
 """The router's name in `coe simulate --page`, which runs no audits even if the project has them."""
@@ -58,6 +62,8 @@ def live_view(
     raised: Mapping[str, str] | None = None,
     samples_inputs: bool = False,
     pending: Mapping[str, int] | None = None,
+    overdue: Overdue | None = None,
+    has_charts: bool = True,
 ) -> LiveView:
     """Return the dashboard's figures.
 
@@ -71,6 +77,8 @@ def live_view(
         raised: The last exception of each model.
         samples_inputs: Whether the service keeps a sample of its inputs.
         pending: The replicas that wait for a node, by deployment.
+        overdue: The requests that are still waiting beyond the SLO.
+        has_charts: Whether to compute the time charts, which take half of the time.
     """
     plan = running.plan
     total = running.total()
@@ -82,12 +90,15 @@ def live_view(
 
     findings = _Findings(speeds, advice, audits, is_simulated)
     windows = tuple(_window(running, name, now_s, findings) for name in PERIODS)
+    if has_charts:
+        windows = tuple(w.model_copy(update={"course": tuple(course(running, w.name, now_s))}) for w in windows)
 
     in_time = total.answers_within()[plan.workload.latency_s]
 
     is_unmonitored = audits is None and needs_monitoring(plan) and not is_simulated
     monitoring = not_monitored(plan) if is_unmonitored else ""
 
+    last_tier = escalation_tier(plan.cascade)
     breakdown = saving_breakdown(plan, is_repriced=with_measured_baseline(plan, speeds, 0.0).is_repriced)
     view = LiveView(
         plan=plan.name,
@@ -101,8 +112,10 @@ def live_view(
         quantile=plan.workload.latency_quantile,
         in_time=in_time / total.requests if total.requests else None,
         planned_rate_per_s=plan.workload.rate_per_s / running.routers,
+        escalated_planned=None if last_tier is None else plan.stats.reach[last_tier],
         windows=windows,
         waiting=tuple(waiting) or (0,) * len(plan.cascade.tiers),
+        overdue=describe_overdue(plan, overdue or Overdue(), windows[0].rate_per_s),
         audits=audits,
         certificate=certificate,
         accuracy=". ".join(filter(None, [_accuracy_in_words(plan), monitoring])),
@@ -114,7 +127,6 @@ def live_view(
         saving_waterfall=() if breakdown is None else breakdown.waterfall(),
         least_accuracy=_least_accuracy(plan),
         timeline=build_timeline(plan, running.activity, is_live=True) if running.routers == 1 else None,
-        course=_course(running, now_s),
         speeds=speed_rows(speeds),
         replanning=advice,
         shift=running.facts.shift,
@@ -160,7 +172,7 @@ def _window(running: RunningTotals, name: WindowName, now_s: float, findings: _F
         usage = running.usage(now_s)
         own_rent_usd = running.own_rent_usd(rent_usd(plan, usage))
     else:
-        since_s, sums = running.window(MINUTE_S if name == "minute" else HOUR_S, now_s)
+        since_s, sums = running.window(LENGTHS_S[name], now_s)
         usage = running.recent_usage(since_s, now_s, sums)
         own_rent_usd = rent_usd(plan, usage) / usage.routers
 
@@ -170,21 +182,24 @@ def _window(running: RunningTotals, name: WindowName, now_s: float, findings: _F
     verdict = headline(comparison.plan, comparison.month, comparison.load_per_s, has_failures=sums.failed > 0)
 
     seconds = usage.window.seconds
+    is_partial = now_s - running.started_s < LENGTHS_S.get(name, 0.0)
     latencies = sums.response_times()
     return LiveWindow(
         name=name,
+        is_partial=is_partial,
         since_s=usage.window.start_s,
         seconds=seconds,
         startup_s=seconds - usage.served_s,
         requests=sums.requests,
         answers=sums.answers,
         failed=sums.failed,
+        degraded=sums.degraded,
         rate_per_s=usage.rate_per_s / usage.routers,
         p50_s=latencies.quantile(0.5, sums.requests),
         p99_s=latencies.quantile(0.99, sums.requests),
         latency_s=latencies.quantile(plan.workload.latency_quantile, sums.requests),
-        tiers=tuple(_tiers(plan, sums, seconds)),
-        calls=tuple(_calls(plan, usage, bill)),
+        tiers=tuple(_tiers(plan, usage, sums)),
+        calls=tuple(_calls(plan, usage, bill, speeds)),
         costs=_costs(comparison, usage, bill.usage_usd, own_usd),
         month=comparison.month,
         baseline=comparison.baseline,
@@ -197,7 +212,8 @@ def _window(running: RunningTotals, name: WindowName, now_s: float, findings: _F
         shortfall=describe_missed_slo(running_latency(plan, sums), sums.answers, sums.requests),
         notes=(
             *_shadow_notes(running, now_s),
-            *_notes(comparison, usage, name),
+            *_period_notes(comparison.plan, usage, name, is_partial=is_partial, is_simulated=is_simulated),
+            *_cost_notes(comparison, usage),
             *filter(None, [advice and advice.text]),
         ),
     )
@@ -216,17 +232,31 @@ def _shadow_notes(running: RunningTotals, now_s: float) -> Iterator[str]:
         yield from shadow_findings(running.plan, running.usage(now_s), audits_so_far(running))
 
 
-def _notes(comparison: Comparison, usage: Usage, name: WindowName) -> Iterator[str]:
-    plan = comparison.plan
-    seconds = usage.served_s
-    load_per_s = usage.routers * usage.totals.requests / seconds if seconds else 0.0
+def _load_per_s(usage: Usage) -> float:
+    """Return the load of the service. Failed queries count, so that an overloaded one is not advised to shrink."""
+    return usage.routers * usage.totals.requests / usage.served_s if usage.served_s else 0.0
 
+
+def _period_notes(plan: Plan, usage: Usage, name: WindowName, *, is_partial: bool, is_simulated: bool) -> Iterator[str]:
+    """Yield the load, and the time that the window really covers."""
+    length = formatting.duration(usage.window.seconds)
+    period = f"in the last {length}" if is_partial else PERIODS[name]
     label = "planned for" if plan.month is None else "planned peak:"
     planned = significant(plan.workload.rate_per_s, 4)
-    yield f"Mean load {PERIODS[name]}: {significant(load_per_s)} queries/s ({label} {planned})."
+    yield f"Mean load {period}: {significant(_load_per_s(usage))} queries/s ({label} {planned})."
 
-    # Failed queries count here, so that an overloaded service is not advised to shrink.
-    yield from below_headline(plan, comparison.month, load_per_s)
+    if is_partial and not is_simulated:
+        yield f"The figures begin at the last start or update; for earlier queries, run `{Command('report', '--all')}`."
+
+
+def _cost_notes(comparison: Comparison, usage: Usage) -> Iterator[str]:
+    plan = comparison.plan
+    if is_local(plan):
+        yield LOCAL_RUN
+    if comparison.baseline is not None and comparison.baseline.sizing:
+        yield comparison.baseline.sizing
+
+    yield from below_headline(plan, comparison.month, _load_per_s(usage))
     yield from baseline_scaling_notes(plan)
     yield from hourly_load_notes(plan, usage)
     yield from startup_notes(usage)
@@ -243,7 +273,7 @@ def _costs(comparison: Comparison, usage: Usage, usage_usd: float, allocation_us
         single_usd["usage"] = plan.baseline.cost.usd_per_1k_usage * answers / 1000
         single_usd["allocation"] = comparison.single_usd_per_hour * hours / usage.routers
 
-    def cost(basis: Basis, usd: float, planned_per_hour: float, planned_per_1k: float) -> LiveCost:
+    def cost(basis: Basis, usd: float, planned_per_hour: float) -> LiveCost:
         baseline_usd = single_usd.get(basis)
         return LiveCost(
             basis=basis,
@@ -251,22 +281,26 @@ def _costs(comparison: Comparison, usage: Usage, usage_usd: float, allocation_us
             usd_per_hour=usd / hours if hours else 0.0,
             usd_per_hour_planned=planned_per_hour / usage.routers,
             usd_per_1k=per_1k(usd, answers),
-            usd_per_1k_planned=planned_per_1k,
+            usd_per_1k_planned=planned_usd_per_1k(plan, basis),
             baseline_usd_per_1k=per_1k(baseline_usd, answers),
             saved=1 - usd / baseline_usd if baseline_usd and answers else None,
             saved_usd=None if baseline_usd is None else baseline_usd - usd,
         )
 
     return (
-        cost("usage", usage_usd, plan.cost.usd_per_hour_usage, plan.cost.usd_per_1k_usage),
-        cost("allocation", allocation_usd, plan.cost.usd_per_hour_allocation, plan.cost.usd_per_1k_allocation),
+        cost("usage", usage_usd, plan.cost.usd_per_hour_usage),
+        cost("allocation", allocation_usd, plan.cost.usd_per_hour_allocation),
     )
 
 
-def _tiers(plan: Plan, sums: Sums, seconds: float) -> Iterator[LiveTier]:
+def _tiers(plan: Plan, usage: Usage, sums: Sums) -> Iterator[LiveTier]:
+    seconds = usage.window.seconds
+    flow = tier_flow(plan, usage)
+    escalations = (*flow.answered[1:], 0)
+
     for number, tier in enumerate(plan.cascade.tiers):
-        arrivals = sums.arrived(number)
-        answers = sums.answered[number]
+        arrivals = flow.answered[number]
+        reached = flow.reached[number]
         reach = plan.stats.reach[number]
 
         yield LiveTier(
@@ -275,9 +309,12 @@ def _tiers(plan: Plan, sums: Sums, seconds: float) -> Iterator[LiveTier]:
             rule=rule_in_words(tier),
             arrivals=arrivals,
             arrivals_per_s=arrivals / seconds if seconds else 0.0,
-            answers=answers,
-            escalations=arrivals - answers,
-            agreement=answers / arrivals if arrivals else None,
+            reach=reached / flow.queries if flow.queries else None,
+            reach_planned=reach,
+            lost=reached - arrivals,
+            answers=sums.answered[number],
+            escalations=escalations[number],
+            agreement=flow.accepted[number] / reached if reached else None,
             agreement_planned=min(1.0, plan.stats.accepted[number] / reach) if reach else None,
             degraded=sums.degraded_by_tier[number],
             fallback=sums.fallback[number],
@@ -286,51 +323,33 @@ def _tiers(plan: Plan, sums: Sums, seconds: float) -> Iterator[LiveTier]:
         )
 
 
-def _calls(plan: Plan, usage: Usage, bill: Bill) -> Iterator[LiveCalls]:
+def _calls(plan: Plan, usage: Usage, bill: Bill, speeds: Sequence[Speed]) -> Iterator[LiveCalls]:
     """Yield the bill's rows for the models that were called."""
     for row in bill.calls:
         totals = usage.totals.calls.get((row.tier, row.member, row.node_type))
         if totals is None:
             continue
 
-        figures = row.model_dump(include=LiveCalls.model_fields.keys() - {"usd"})
-        yield LiveCalls(**figures, usd=row.usd + row.usd_fees, ok_items=totals.ok_items, busy=_busy(plan, usage, row))
+        placements = [p for p in plan.placements if row.member in p.cost_shares() and p.node_type == row.node_type]
+        limited = [p for p in placements if p.api is None or p.servers]
+        yield LiveCalls(
+            **row.model_dump(include=LiveCalls.model_fields.keys() - {"usd"}),
+            usd=row.usd + row.usd_fees,
+            ok_items=totals.ok_items,
+            busy=_busy(plan, usage, row, [p for p in placements if p.api is None]),
+            utilization=max((utilization(plan, p, usage, speeds) for p in limited), default=None),
+        )
 
 
-def _busy(plan: Plan, usage: Usage, row: CallRow) -> float | None:
-    """Return the utilization of a model's replicas; None if it is hosted, or their number varies."""
-    placements = [
-        p for p in plan.placements if row.member in p.cost_shares() and p.node_type == row.node_type and not p.api
-    ]
+def _busy(plan: Plan, usage: Usage, row: CallRow, placements: Sequence[Placement]) -> float | None:
+    """Return the share of the time that a model's replicas worked; None if it is hosted, or their number varies."""
     replica_s = usage.window.seconds * sum(placement.replicas for placement in placements)
     if is_autoscaled(plan) or not replica_s:
         return None
     return usage.routers * row.busy_s / replica_s
 
 
-# --- Plots and labels ---
-
-
-def _course(running: RunningTotals, now_s: float) -> tuple[LiveMoment, ...]:
-    """Return the minutes of the last hour, earliest first."""
-    moments = []
-    end_s = now_s
-    for start_s, sums in running.minutes():
-        usage = running.recent_usage(start_s, end_s, sums)
-        end_s = start_s
-        if usage.window.seconds < MIN_MOMENT_S:
-            continue
-
-        own_usd = rent_usd(running.plan, usage) / usage.routers + sums.fee_usd
-        moment = LiveMoment(
-            at_s=start_s,
-            rate_per_s=usage.rate_per_s,
-            p99_s=sums.response_times().quantile(0.99, sums.requests),
-            usd_per_1k=per_1k(own_usd, sums.answers),
-            early=1 - sums.answered[-1] / sums.answers if sums.answers else None,
-        )
-        moments.append(moment)
-    return tuple(reversed(moments))
+# --- Labels ---
 
 
 def _least_accuracy(plan: Plan) -> float | None:

@@ -25,9 +25,11 @@ from typing import NamedTuple
 import numpy as np
 
 from coe.cost.applications import Application, baseline_application, planned_applications
-from coe.cost.model import HOURS_PER_MONTH
+from coe.cost.model import HOURS_PER_MONTH, SECONDS_PER_HOUR
 from coe.cost.money import (
+    SAME,
     Monthly,
+    dollars,
     fees_usd_per_hour_at,
     monthly,
     monthly_against,
@@ -51,8 +53,9 @@ from coe.ledger.report.pricing.measured_baseline import (
 from coe.ledger.report.pricing.timeline import is_autoscaled
 from coe.ledger.report.speeds import TOLERANCE, Speed, measure_speeds
 from coe.ledger.report.sums.usage import Usage
-from coe.ledger.report.types import BaselineCost
+from coe.ledger.report.types import BaselineCost, Basis
 from coe.types import FloatArray, Plan
+from coe.types.base import significant
 from coe.types.loads import LoadCurve, Month, MonthCost, RentSteps
 
 FULL_LOAD = 0.9
@@ -125,6 +128,7 @@ def compare(
         saved_usd=None if single_usd is None or month.is_single else single_usd - usd - extra_mistakes_usd,
         extra_mistakes_usd=extra_mistakes_usd,
         measured_on=plan.baseline.measured_on,
+        sizing=_sizing(plan, month, load_per_s, is_repriced=is_repriced),
     )
     return Comparison(plan, month, single_usd_per_hour, baseline, load_per_s, is_repriced)
 
@@ -205,6 +209,15 @@ def as_served(plan: Plan, usage: Usage) -> Plan:
     return side_by_side(without_idle_nodes(plan), usage.window.clusters)
 
 
+def planned_usd_per_1k(plan: Plan, basis: Basis) -> float:
+    """Return the plan's dollars per 1,000 queries at the planned load. If that varies, they are the month's mean."""
+    if basis == "usage":
+        return plan.cost.usd_per_1k_usage
+    if plan.month is None:
+        return plan.cost.usd_per_1k_allocation
+    return 1000 * plan.month.served.usd / (HOURS_PER_MONTH * SECONDS_PER_HOUR * plan.mean_rate_per_s)
+
+
 def planned_usd_per_hour(plan: Plan, usage: Usage) -> float:
     """Return what the plan itself should have cost on the traffic, or at its planned load if there was none."""
     month = plan.month
@@ -245,6 +258,32 @@ def is_rounded_down(plan: Plan, rate_per_s: float) -> bool:
     """Return whether the baseline of rule 3 may need more nodes than it is priced with."""
     rents = _rent_range(plan, rate_per_s) if is_underused(plan, rate_per_s) else None
     return rents is not None and not math.isclose(*rents)
+
+
+def _sizing(plan: Plan, month: Monthly, rate_per_s: float, *, is_repriced: bool) -> str:
+    """Explain why the baseline of rule 3 changes in steps, with the loads of the nearest steps if they are known."""
+    rents = _rent_range(plan, rate_per_s) if rate_per_s and is_underused(plan, rate_per_s) else None
+    if plan.baseline is None or rents is None or not rents[0] or month.is_single:
+        return ""
+
+    rule = f"The saving changes in steps, because {month.single_in_words} is priced in whole nodes"
+    steps = plan.baseline.rents
+    step = next((number for number, (max_per_s, _) in enumerate(steps) if rate_per_s <= max_per_s), None)
+    if is_repriced or step is None or not math.isclose(steps[step][1], rents[0]):
+        return f"{rule}."
+
+    changes = []
+    if step:
+        lower_per_s, lower_usd = steps[step - 1]
+        added_usd = dollars(HOURS_PER_MONTH * (rents[0] - lower_usd))
+        changes.append(f"above {significant(lower_per_s)} queries/s ({added_usd} a month more)")
+
+    # From the full load on, the baseline has its planned nodes.
+    if rents[0] < (1 - SAME) * plan.baseline.cost.usd_per_hour_allocation:
+        next_per_s = min(steps[step][0], FULL_LOAD * plan.workload.rate_per_s)
+        changes.append(f"above {significant(next_per_s)} queries/s")
+
+    return f"{rule}: it needs another or a larger node {', and again '.join(changes)}." if changes else ""
 
 
 def _downsized_usd_per_hour(plan: Plan, rate_per_s: float) -> float | None:

@@ -6,6 +6,7 @@ from coe.cost.fees import deployment_placements, replica_usd_per_hour, servers_u
 from coe.cost.machines import MODELS_HERE
 from coe.ledger.report.pricing.bill import per_1k
 from coe.ledger.report.sums.activity import Activity, Slot, Slots
+from coe.ledger.report.sums.running_totals import PLOTTED_HOURS
 from coe.ledger.report.types import Interval, NodeStartup, Timeline
 from coe.types import Plan
 from coe.types.loads import Month
@@ -14,7 +15,6 @@ from coe.types.sums import HOUR_S
 MAX_MINUTES = 180
 """A longer report has only hourly figures."""
 LIVE_MINUTES = 60
-LIVE_HOURS = 72
 
 
 def is_autoscaled(plan: Plan) -> bool:
@@ -24,7 +24,12 @@ def is_autoscaled(plan: Plan) -> bool:
 
 def is_stand_in(plan: Plan) -> bool:
     """Return whether one machine stands in for a served plan's nodes."""
-    return any(offer.market == "simulated" or offer.node_type.startswith(MODELS_HERE) for offer in plan.offers)
+    return is_local(plan) or any(offer.market == "simulated" for offer in plan.offers)
+
+
+def is_local(plan: Plan) -> bool:
+    """Return whether this machine stands in for the planned instance types, so that the costs are estimates."""
+    return any(offer.node_type.startswith(MODELS_HERE) for offer in plan.offers)
 
 
 def build_timeline(plan: Plan, activity: Activity, *, is_live: bool = False) -> Timeline | None:
@@ -43,7 +48,7 @@ def build_timeline(plan: Plan, activity: Activity, *, is_live: bool = False) -> 
         minutes = _intervals(plan, activity.minutes, LIVE_MINUTES if is_live else None)
 
     return Timeline(
-        hours=_intervals(plan, activity.hours, LIVE_HOURS if is_live else None),
+        hours=_intervals(plan, activity.hours, PLOTTED_HOURS if is_live else None),
         minutes=minutes,
         startup=_startup(plan, plan.month, activity),
     )

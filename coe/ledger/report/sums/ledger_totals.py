@@ -7,7 +7,7 @@ No record is kept. A few bytes of each query remain, for exact latencies and acc
 from __future__ import annotations
 
 import math
-from collections import defaultdict
+from collections import Counter, defaultdict
 from collections.abc import Iterable, Iterator, Mapping
 from dataclasses import dataclass, field, replace
 from itertools import chain
@@ -74,6 +74,7 @@ class LedgerTotals:
         other_answers: The ledger's answers that went to other clients than the benchmark.
         facts: The service's start-up, and its simulated deployments.
         failures: When queries failed.
+        fallbacks: The fallback answers, by tier.
     """
 
     window: TimeWindow
@@ -89,6 +90,7 @@ class LedgerTotals:
     other_answers: int = 0
     facts: RouterFacts = field(default_factory=RouterFacts)
     failures: Failures = field(default_factory=Failures)
+    fallbacks: Mapping[int, int] = field(default_factory=dict)
 
     @classmethod
     def of_sums(cls, plan: Plan, sums: LedgerSums) -> LedgerTotals:
@@ -108,7 +110,14 @@ class LedgerTotals:
             window = window.model_copy(update={"clusters": 1 + concurrent_s / window.seconds})
 
         return Usage(
-            window, self.totals, self.nodes, self.activity, self.other_answers, facts=self.facts, failures=self.failures
+            window,
+            self.totals,
+            self.nodes,
+            self.activity,
+            self.other_answers,
+            facts=self.facts,
+            failures=self.failures,
+            fallbacks=self.fallbacks,
         )
 
 
@@ -182,6 +191,7 @@ class _Collector:
         self._audits = AuditTimes(plan.cascade)
         self._columns = AnswerColumns(tiers, rows_of(table))
         self._failures = Failures()
+        self._fallbacks: Counter[int] = Counter()
         self._recorded_queries = 0
 
         self._client_answers = () if bench is None else bench.answers
@@ -217,6 +227,7 @@ class _Collector:
                 continue
 
             self._totals.add_hour(hour)
+            self._fallbacks.update(Counter(hour.answered) - Counter(hour.faultless))
             self._activity.add_queries(hour.start_s, hour.requests, sum(hour.answered.values()))
             self._activity.add_fees(hour.start_s, sum(call.fee_usd for call in calls))
 
@@ -259,6 +270,7 @@ class _Collector:
             missing_answers=self._received.lacking(delivered),
             other_answers=self._received.others,
             failures=self._failures,
+            fallbacks=self._fallbacks,
         )
 
     def _add_client_failures(self) -> None:
@@ -285,6 +297,8 @@ class _Collector:
         self._activity.add_queries(answer.done_s, 1, is_answered)
         if answer.cause:
             self._totals.causes[answer.cause] += 1
+        if answer.status == "fallback" and (self._bench is None or answer.query_id in self._received):
+            self._fallbacks[answer.tier] += 1
 
         if self._bench is not None:
             self._received.add(answer)

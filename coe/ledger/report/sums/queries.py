@@ -77,6 +77,9 @@ class ReceivedQueries:
         else:
             self._others += 1
 
+    def __contains__(self, query_id: str) -> bool:
+        return query_id in self._asked
+
     def lacking(self, answered: Iterable[str]) -> int:
         """Number of these queries, which the client has answers to, without an answer in the ledger."""
         return sum(max(0, count - self._written[query]) for query, count in Counter(answered).items())

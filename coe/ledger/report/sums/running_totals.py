@@ -1,7 +1,8 @@
 """The sums of a running router in bounded memory: since its start, in the last minute and in the last hour.
 
 Records wait in a buffer, and are summed in batches. Each batch is added to the total and to the current slot of the
-last minute. When that slot closes, it is added to the current slot of the last hour.
+last minute. When that slot closes, it is added to the current slot of the last hour, and that one likewise to the
+current slot of the last days.
 """
 
 from __future__ import annotations
@@ -32,6 +33,9 @@ MAX_BUFFERED_ANSWERS = 512
 KEEP_MINUTES_S = 6 * HOUR_S
 KEEP_HOURS_S = 31 * 24 * HOUR_S
 """How long the load and the nodes are kept by the minute and by the hour."""
+SHORTEST_SLOT_S = 5.0
+PLOTTED_HOURS = 72
+"""The hours that the dashboard plots."""
 
 
 class Sums(Totals):
@@ -182,8 +186,9 @@ class RunningTotals:
 
         self._check = PlanCheck(plan)
         self._total = self.no_sums()
-        self._minute = _SlidingWindow(MINUTE_S, 5.0, started_s, self.no_sums)
+        self._minute = _SlidingWindow(MINUTE_S, SHORTEST_SLOT_S, started_s, self.no_sums)
         self._hour = _SlidingWindow(HOUR_S, MINUTE_S, started_s, self.no_sums)
+        self._days = _SlidingWindow(PLOTTED_HOURS * HOUR_S, HOUR_S, started_s, self.no_sums)
 
         self._buffered = self.no_sums()
         self._buffered_answers: list[Answer] = []
@@ -270,9 +275,12 @@ class RunningTotals:
         self.flush()
         if self._minute.is_due(now_s):
             self._hour.current.merge(self._minute.current)
+        if self._hour.is_due(now_s):
+            self._days.current.merge(self._hour.current)
 
         self._minute.advance(now_s)
         self._hour.advance(now_s)
+        self._days.advance(now_s)
 
     # --- Queries and calls ---
 
@@ -305,6 +313,24 @@ class RunningTotals:
         latest = self._merged([self._hour.current, self._minute.current])
         return [(self._hour.current_since_s, latest), *reversed(self._hour.closed)]
 
+    def slots(self, slot_s: float, now_s: float) -> list[tuple[float, Sums]]:
+        """Return the start and the sums of all kept slots of a length, including empty ones, earliest first."""
+        self._advance(now_s)
+        windows = {SHORTEST_SLOT_S: self._minute, MINUTE_S: self._hour, HOUR_S: self._days}
+        window = windows[slot_s]
+
+        def number(start_s: float) -> int:
+            return round((start_s - self.started_s) / slot_s)
+
+        # The current slot has yet to receive the shorter ones that are open.
+        latest = number(window.current_since_s)
+        by_number = {number(start_s): sums for start_s, sums in window.closed}
+        by_number[latest] = self._merged([each.current for length_s, each in windows.items() if length_s <= slot_s])
+
+        empty = self.no_sums()
+        numbers = range(max(0, number(window.since_s(now_s))), latest + 1)
+        return [(self.started_s + each * slot_s, by_number.get(each, empty)) for each in numbers]
+
     def _merged(self, parts: Sequence[Sums]) -> Sums:
         total = self.no_sums()
         for sums in parts:
@@ -316,14 +342,17 @@ class RunningTotals:
     def usage(self, until_s: float) -> Usage:
         """Return what is billed since the start."""
         window = TimeWindow(start_s=self.started_s, end_s=until_s, source="ledger")
-        nodes = self._node_time(until_s)
-        return Usage(window, self.total(), nodes, self.activity, routers=self.routers, facts=self.facts)
+        return self._usage(window, self.total(), self._node_time(until_s))
 
     def recent_usage(self, since_s: float, until_s: float, sums: Sums) -> Usage:
-        """Return what is billed in a part of the last hour, given the sums of that period."""
+        """Return what is billed in a recent period, given its sums."""
         nodes = self._recent_node_time(since_s, until_s)
         window = TimeWindow(start_s=since_s, end_s=until_s, source="ledger")
-        return Usage(window, sums, nodes, self.activity, routers=self.routers, facts=self.facts)
+        return self._usage(window, sums, nodes)
+
+    def _usage(self, window: TimeWindow, sums: Sums, nodes: dict[str, NodeTime]) -> Usage:
+        fallbacks = dict(enumerate(sums.fallback))
+        return Usage(window, sums, nodes, self.activity, routers=self.routers, facts=self.facts, fallbacks=fallbacks)
 
     def _node_time(self, until_s: float) -> dict[str, NodeTime]:
         """Return the node time since the start, by instance type."""

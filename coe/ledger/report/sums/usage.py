@@ -31,6 +31,7 @@ class Usage:
         routers: The number of routers, if the queries and calls are those of only one. Nodes are those of all.
         facts: The service's start-up, and its simulated deployments.
         failures: When queries failed. A running router does not keep this.
+        fallbacks: By tier, the answers that it had escalated, and gave because no later tier answered.
     """
 
     window: TimeWindow
@@ -41,6 +42,7 @@ class Usage:
     routers: int = 1
     facts: RouterFacts = field(default_factory=RouterFacts)
     failures: Failures = field(default_factory=Failures)
+    fallbacks: Mapping[int, int] = field(default_factory=dict)
 
     @property
     def answers(self) -> int:

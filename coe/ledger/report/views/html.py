@@ -2,6 +2,7 @@
 
 from __future__ import annotations
 
+import re
 from collections.abc import Iterable, Iterator, Mapping
 from html import escape
 
@@ -26,7 +27,9 @@ header,section,footer{min-width:0}
 h1{margin:2px 0 10px;font-size:clamp(21px,3.4vw,32px);line-height:1.2;letter-spacing:-.02em;text-wrap:balance}
 .sub{margin:0 0 22px;color:var(--soft)}
 .fault{margin:0;padding:2px 12px;border-left:4px solid var(--bad)}
-.fault+.sub{margin-top:14px}
+.fault+.sub,.warning+.sub{margin-top:14px}
+.warning{margin:0;padding:2px 12px;border-left:4px solid var(--tier2);overflow-wrap:anywhere}
+code{font:.92em ui-monospace,SFMono-Regular,Menlo,Consolas,monospace}
 .cards{display:grid;grid-template-columns:repeat(auto-fit,minmax(150px,1fr));gap:12px}
 .card{background:var(--paper);border:1px solid var(--line);border-left:4px solid var(--router);
  border-radius:10px;padding:14px 16px}
@@ -44,7 +47,7 @@ figure{margin:6px 0 14px}
 figcaption{color:var(--soft);font-size:12.5px;margin-top:8px}
 .scroll{overflow-x:auto}
 table{border-collapse:collapse;width:100%;font-size:13.5px}
-th{color:var(--soft);font-weight:500;font-size:12px;border-bottom:1px solid var(--line);white-space:nowrap;vertical-align:bottom}
+th{color:var(--soft);font-weight:500;font-size:12px;border-bottom:1px solid var(--line);vertical-align:bottom}
 td{border-bottom:1px solid var(--line);white-space:nowrap}
 td.l{white-space:normal;min-width:5em}
 th,td{padding:6px 9px}
@@ -62,12 +65,12 @@ li{margin:3px 0;overflow-wrap:anywhere}
 .pill.missed{color:var(--paper);background:var(--bad);border-color:var(--bad)}
 footer{color:var(--soft);font-size:12px;text-align:center;padding-top:4px}
 @media (max-width:1000px){th,td,td.l{white-space:normal;min-width:0;padding:6px 5px}}
-@media (max-width:700px){main{padding:24px 12px}section{padding:16px}
+@media screen and (max-width:700px){main{padding:24px 12px}section{padding:16px}
  .cards{grid-template-columns:repeat(auto-fit,minmax(150px,1fr))}.value{font-size:24px}
  thead{display:none}tr{display:block;padding:8px 0;border-bottom:1px solid var(--line)}tbody tr:last-child{border-bottom:0}
  td,td.l{display:flex;justify-content:space-between;gap:14px;border:0!important;padding:2px 0;text-align:right}
  td::before{content:attr(data-of);color:var(--soft);text-align:left;flex:none}
- td:first-child{font-weight:600;text-align:left}td:empty,td:first-child::before{display:none}}
+ td:first-child{font-weight:600}td::before{font-weight:400}td:empty{display:none}}
 @media print{body{background:none;font-size:11pt}main{padding:0;max-width:none;gap:12px}section,.card{break-inside:avoid}}
 """
     + PLOTS_CSS
@@ -89,6 +92,7 @@ def render_html(report: Report, plots: Mapping[str, str] | None = None, *, appen
         (*sections(report), *appendix),
         f"plan {report.plan}, {report.plan_fingerprint[:12]} · the JSON report contains the same figures",
         faults=faults,
+        warnings=report.warnings,
         cards=_cards(report),
         drawn=report_plots(report) if plots is None else plots,
     )
@@ -102,6 +106,7 @@ def page(
     footer: str,
     *,
     faults: Iterable[str] = (),
+    warnings: Iterable[str] = (),
     cards: str = "",
     drawn: Mapping[str, str] | None = None,
 ) -> str:
@@ -114,11 +119,13 @@ def page(
         parts: The sections.
         footer: The text at the end.
         faults: Sentences to highlight below the headline.
+        warnings: Sentences on what the figures lack or rest on, which follow them.
         cards: HTML to put before the sections.
         drawn: Each section's picture, by its key.
     """
-    highlighted = "".join(f"<p class=fault>{escape(sentence)}</p>\n" for sentence in faults)
-    subtitle = "<br>\n".join(map(escape, about.strip().splitlines()))
+    highlighted = "".join(f"<p class=fault>{_prose(sentence)}</p>\n" for sentence in faults)
+    highlighted += "".join(f"<p class=warning>{_prose(sentence)}</p>\n" for sentence in warnings)
+    subtitle = "<br>\n".join(map(_prose, about.strip().splitlines()))
     return (
         "<!doctype html>\n"
         '<html lang="en">\n<head>\n<meta charset="utf-8">\n'
@@ -155,7 +162,7 @@ def _each_card(report: Report) -> Iterator[str]:
 
 def card(label: str, value: str, detail: str, tone: str, evidence: str = "") -> str:
     """Return a key figure for the top of a page. `evidence` says whether it is measured or estimated."""
-    source = f"<div class=evidence>{escape(evidence)}</div>" if evidence else ""
+    source = f"<div class=evidence>{_prose(evidence)}</div>" if evidence else ""
     return (
         f'<div class="card {tone}"><div class=label>{escape(label)}</div>'
         f"<div class=value>{escape(value)}</div><div class=detail>{escape(detail)}</div>{source}</div>"
@@ -167,7 +174,7 @@ def card(label: str, value: str, detail: str, tone: str, evidence: str = "") -> 
 
 def _section(section: Section, drawn: Mapping[str, str]) -> str:
     table = _table(section.table) if section.table is not None and section.table.rows else ""
-    sentences = "".join(f"<li>{escape(sentence)}</li>" for sentence in section.sentences)
+    sentences = "".join(f"<li>{_prose(sentence)}</li>" for sentence in section.sentences)
     notes = f"<ul>{sentences}</ul>" if sentences else ""
     picture = drawn.get(section.key, "")
     return f'<section id="{section.key}">\n<h2>{escape(section.title)}</h2>\n{picture}{table}{notes}</section>\n'
@@ -193,3 +200,8 @@ def _cell(text: str) -> str:
     if text in ("met", "kept", "MISSED", "unknown"):
         return f'<span class="pill {text.lower()}">{text.lower()}</span>'
     return escape(text)
+
+
+def _prose(text: str) -> str:
+    """Escape a text, and show what it has between backticks as code."""
+    return re.sub("`([^`]+)`", r"<code>\1</code>", escape(text))

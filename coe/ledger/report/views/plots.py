@@ -15,6 +15,7 @@ from coe.cost.money import SAME, dollars
 from coe.cost.savings import NOTHING_SAVED
 from coe.ledger.report.types import CallRow, Report
 from coe.ledger.report.views.drawing import tier_color
+from coe.ledger.report.views.latency_plot import latency_plot
 from coe.ledger.report.views.timeline_view import timeline_plot
 
 CSS = """
@@ -30,6 +31,7 @@ CSS = """
 .curve{display:block;width:100%;height:150px;border-bottom:1px solid var(--line);overflow:visible}
 .waterfall{display:block;width:100%;font-size:13.5px;fill:var(--ink)}
 .days{display:block;width:calc(100% - 56px);margin-left:56px;overflow:visible;font-size:11.5px;fill:var(--soft)}
+.latency{display:block;width:calc(100% - 62px);margin-left:42px;overflow:visible;font-size:12px;fill:var(--soft)}
 .ends{display:flex;justify-content:space-between;color:var(--soft);font-size:12.5px}
 @media (max-width:700px){.bar{grid:"of worth" "track track"/1fr auto}}
 @media print{.track i,.track b,.track u,.key i{print-color-adjust:exact;-webkit-print-color-adjust:exact}}
@@ -56,7 +58,7 @@ def report_plots(report: Report) -> dict[str, str]:
         "tiers": _tiers(report),
         "members": _members(report),
         "accuracy": _accuracy(report),
-        "latency": _latency(report),
+        "latency": latency_plot(report.latency),
     }
     return {key: picture for key, picture in found.items() if picture}
 
@@ -203,10 +205,15 @@ def _tiers(report: Report) -> str:
         reach, accepted = tier.reach or 0.0, tier.accepted or 0.0
         parts = [
             Part("answered here", tier_color(tier.tier), 1 - reach, accepted),
-            Part("escalated", "idle", 1 - reach + accepted, reach - accepted),
+            Part(
+                "not answered here" if tier is tiers[-1] else "escalated",
+                "idle",
+                1 - reach + accepted,
+                reach - accepted,
+            ),
         ]
         planned = [("planned escalation", min(0.998, 1 - tier.reach_predicted + tier.accepted_predicted))]
-        name = f"{'first' if tier.tier == 0 else 'then'} {' + '.join(tier.members)}"
+        name = f"tier {tier.tier + 1}: {' + '.join(tier.members)}"
         rows.append(bar(name, parts, formatting.percent(accepted), planned if tier is not tiers[-1] else ()))
     return (
         bars(rows, note="Share of all queries that each tier answers. The vertical line marks the planned value.")
@@ -249,32 +256,6 @@ def _accuracy(report: Report) -> str:
         found,
         note=f"{report.measure.title()} on the same queries, with 95% confidence intervals. The axis starts at "
         f"{formatting.percent(left, 0)}.{promised}",
-    )
-
-
-def _latency(report: Report) -> str:
-    """The share of requests that was answered within a time, up to the promise and a little further."""
-    latency = report.latency
-    if latency is None or len(latency.curve) < 2:
-        return ""
-    right = 1.12 * max(latency.promised_s, min(latency.curve[-1][0], 3 * latency.promised_s))
-    path, height = "M0 100", 100.0
-    for seconds, share in latency.curve:
-        x = min(100.0, 100 * seconds / right)
-        path += f"L{x:.2f} {height:.2f}L{x:.2f} {100 - 100 * share:.2f}"
-        height = 100 - 100 * share
-    kept = latency.observed_s is not None and latency.observed_s <= latency.promised_s
-    promise, colour = 100 * latency.promised_s / right, "good" if kept else "bad"
-    thin = 'vector-effect="non-scaling-stroke"'
-    said = f"{100 * latency.quantile:.4g}% within {formatting.seconds(latency.promised_s)}"
-    return (
-        f'<figure><svg class=curve viewBox="0 0 100 100" preserveAspectRatio="none" role="img" aria-label="{escape(said)}">'
-        f'<path d="{path}L100 {height:.2f}L100 100Z" fill="var(--tier1)" fill-opacity=".15"/>'
-        f'<path d="{path}L100 {height:.2f}" fill="none" stroke="var(--tier1)" stroke-width="2.2" {thin}/>'
-        f'<line x1="{promise:.2f}" x2="{promise:.2f}" y1="0" y2="100" stroke="var(--{colour})" stroke-width="2.2" {thin}/></svg>'
-        f"<div class=ends><span>0 s</span><span>{escape(formatting.seconds(right))}</span></div>"
-        f"<figcaption>Cumulative distribution of latency. The vertical line marks the SLO: {escape(said)}.</figcaption>"
-        "</figure>\n"
     )
 
 

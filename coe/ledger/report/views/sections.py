@@ -10,7 +10,7 @@ from coe.cost.money import dollars
 from coe.cost.savings import SIGN_CONVENTION
 from coe.errors import Command
 from coe.ledger.report.findings.shortfall import remaining_cause
-from coe.ledger.report.types import PlannedAndMetered, Report, TierRow
+from coe.ledger.report.types import BASES_IN_WORDS, PlannedAndMetered, Report, TierRow
 from coe.ledger.report.views import timeline_view
 from coe.types import CostLine
 from coe.types.billing import KINDS
@@ -113,13 +113,15 @@ def _savings(report: Report) -> Section:
 
     rows = []
     for what, paid, planned, single in (
-        ("1M queries", bill.usd_per_1k, bill.usd_per_1k_predicted, single_per_1k),
-        (f"1M {correct} answers", bill.usd_per_1k_correct, bill.usd_per_1k_correct_predicted, single_per_1k_correct),
+        ("1M queries", bill.usd_per_1k, bill.usd_per_1k_planned, single_per_1k),
+        (f"1M {correct} answers", bill.usd_per_1k_correct, bill.usd_per_1k_correct_planned, single_per_1k_correct),
     ):
         money = formatting.per_million_column([paid, planned, single])
         rows.append(TableRow((what, *money[:2], money[2] if single is not None else "-")))
     name = "single model" if against is None else against.in_words
-    return Section("savings", "Cost", Table(("", "actual", "planned", name), "lrrr", tuple(rows)))
+    table = Table(("cost of", "actual", "at the planned load", name), "lrrr", tuple(rows))
+    sizing = "" if report.baseline is None else report.baseline.sizing
+    return Section("savings", "Cost", table, (sizing,) if sizing else ())
 
 
 def _saving_sources(report: Report) -> Section:
@@ -178,7 +180,7 @@ def _bill(report: Report) -> Section:
         total(len(lines) + 1, "= total (allocation)", bill.usd),
     )
     titles = ("item", "quantity", "unit", "unit price", "cost", "per 1M", "share")
-    return Section("bill", "Cost breakdown", Table(titles, "lrlrrrr", rows, essential=(0, 4, 5, 6)))
+    return Section("bill", "Cost breakdown", Table(titles, "lrlrrrr", rows, essential=(0, 4, 5, 6)), (BASES_IN_WORDS,))
 
 
 def _timeline(report: Report) -> Section:
@@ -211,7 +213,7 @@ def _tiers(report: Report) -> Section:
         figures = _tier_figures(tier, is_last=tier is report.tiers[-1])
         rows.append(TableRow((str(tier.tier + 1), " + ".join(tier.members), *words, *figures)))
 
-    figure_titles = ("reach", "planned", "escalated", "planned", report.measure, "planned")
+    figure_titles = [title for name in ("reach", "escalated", report.measure) for title in (name, f"planned {name}")]
     titles = ("tier", "models", "answers", "runs on", *figure_titles)
     return Section("tiers", "Tiers", Table(titles, "llllrrrrrr", tuple(rows), essential=(0, 1, 2, 4, 5, 8)))
 
@@ -294,7 +296,8 @@ def _members(report: Report) -> Section:
             formatting.number(bad, 1),
         )
         rows.append(TableRow(cells))
-    titles = ("model", "calls", "items", "batch", "plan", "busy/item", "plan", "per 1M", "plan", "errors")
+    compared = [title for name in ("batch", "busy/item", "per 1M") for title in (name, f"planned {name}")]
+    titles = ("model", "calls", "items", *compared, "errors")
     return Section("members", "Models", Table(titles, "lrrrrrrrrr", tuple(rows)))
 
 

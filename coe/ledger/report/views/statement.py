@@ -10,6 +10,7 @@ from typing import Any
 
 from coe.cost import formatting
 from coe.cost.charges import billed_usd, grouped, list_usd, total_usd
+from coe.ledger.report.findings.notes import LOCAL_RUN
 from coe.ledger.report.views.daily_plot import Day, daily_plot, days_of
 from coe.ledger.report.views.html import card, page
 from coe.ledger.report.views.sections import Section, Table, TableRow
@@ -24,7 +25,7 @@ def render_statement(statement: Statement) -> str:
     """Return the total and the costs by category, model and team as plain text."""
     total = f"{formatting.usd(total_usd(statement.charges))} in total, {_time(statement)}."
     return in_text(
-        [*statement.shortfall, total, *_saving(statement)],
+        [*statement.shortfall, total, *_saving(statement), *_basis(statement)],
         [*_breakdowns(statement), *_reconciliation(statement), *_notes(statement)],
     )
 
@@ -45,6 +46,7 @@ def statement_page(project: str, statement: Statement) -> str:
         sections,
         "--json and --focus list the same charges line by line",
         faults=faults,
+        warnings=_basis(statement),
         cards=f"<div class=cards>{''.join(_cards(statement))}</div>\n",
         drawn={"days": daily_plot(days)},
     )
@@ -95,6 +97,11 @@ def _saving(statement: Statement) -> list[str]:
 
     amount = f"{formatting.usd(abs(saved_usd))} {'saved' if saved_usd > 0 else 'lost'}"
     return [f"About {amount} compared with a single model, at the plan's prices."]
+
+
+def _basis(statement: Statement) -> list[str]:
+    """Return the note that belongs at the top, because nobody was charged these dollars."""
+    return [LOCAL_RUN] if LOCAL_RUN in statement.notes else []
 
 
 def _saved_usd(statement: Statement) -> float | None:
@@ -187,4 +194,5 @@ def _by_day(statement: Statement, days: Sequence[Day]) -> Section:
 
 
 def _notes(statement: Statement) -> list[Section]:
-    return [Section("notes", "Notes", sentences=statement.notes)] if statement.notes else []
+    notes = tuple(note for note in statement.notes if note not in _basis(statement))
+    return [Section("notes", "Notes", sentences=notes)] if notes else []
