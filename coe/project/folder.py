@@ -11,6 +11,7 @@ from functools import cached_property, partial
 from pathlib import Path
 from typing import TYPE_CHECKING, TypeVar
 
+from coe.members.loaded_files import keeping_loaded_files
 from coe.project.cache import ProjectCache, digest
 from coe.project.cluster_choice import recall_service
 from coe.project.file import FILE, ProjectFile, read_project
@@ -151,7 +152,8 @@ def run_as_reader(project: ProjectFolder, purpose: str, command: Callable[[], T]
         is_outdated=lambda: is_edited() or project.cache.record_states() != records,
         forget=lambda: project._reread_file() if is_edited() else project._forget_results(),
     )
-    return reader.run(command)
+    with keeping_loaded_files():
+        return reader.run(command)
 
 
 def file_version(path: Path) -> tuple[int, bytes] | None:

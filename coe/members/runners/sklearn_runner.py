@@ -39,6 +39,7 @@ from coe.members.base import ANY_TEXT, Batch, BatchReply, Runner, text_column_ke
 from coe.members.code import make_importable, model_files, weight_files
 from coe.members.features import named as given_names
 from coe.members.label_scores import checked_scores, sigmoid_scores, single_label_error
+from coe.members.loaded_files import load_once
 from coe.members.remote import resolved
 from coe.members.runners.boosted_trees import BoostedTreesRunner
 from coe.members.runners.categories import Categories
@@ -272,7 +273,12 @@ class SklearnRunner(Runner):
         if not path.is_file():
             remedy = f'save it with skops.io.dump(model, "{path.name}"), or fix the path'
             raise self._invalid(f"the estimator {path} does not exist", remedy=remedy)
+
         trusted = tuple(self._options.get("trusted", ()))
+        return load_once(path, repr(trusted), lambda: self._load_skops(path, trusted))
+
+    def _load_skops(self, path: Path, trusted: tuple[str, ...]) -> Any:
+        remedy: str
         try:
             types = skops.get_untrusted_types(file=path)
             own = [t for t in types if t not in trusted and not is_library_class(t)]
