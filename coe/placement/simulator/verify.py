@@ -17,7 +17,7 @@ from coe.placement.simulator.compiled_run import service_jitter
 from coe.placement.simulator.figures import Simulated
 from coe.placement.simulator.memo import SIMULATIONS, Memo
 from coe.placement.simulator.network import Network, QueryLoad, as_called, items_of, network_of
-from coe.placement.simulator.pooling import MAX_QUERIES, pooled_latency_s
+from coe.placement.simulator.pooling import MAX_QUERIES, PILOT_SHARE, pilot_latency_s, pooled_latency_s
 from coe.placement.simulator.router_run import run_routers
 from coe.types import MISSING_VOTE, FloatArray, Plan, Profiles, Workload
 from coe.types.fingerprints import fingerprint_of
@@ -29,6 +29,8 @@ MIN_S = 30.0
 WARM_UP = 0.1
 """The part of each run that is left out."""
 ROUTED_QUERIES = 1000
+MIN_PILOT_SLOS = 20
+"""The shortest pilot run, in multiples of the SLO. Queues need time to form."""
 
 _routed_verdicts: Memo[Verdict] = Memo(max_results=256)
 """The searches for a budget, a baseline, a month and each explanation often arrive at the same plan."""
@@ -74,10 +76,12 @@ def judged(plan: Plan, profiles: Profiles, sample: PredictionTable) -> Verdict:
     workload = plan.workload
     network = network_of(plan, profiles, sample)
     routing = as_called(plan, route(plan.cascade, sample))
-    duration_s = min(max(MIN_S, QUERIES / workload.rate_per_s), MAX_QUERIES / workload.rate_per_s)
-    utilizations = []
+    full_s = min(max(MIN_S, QUERIES / workload.rate_per_s), MAX_QUERIES / workload.rate_per_s)
+    pilot_s = PILOT_SHARE * full_s
+    has_pilot = pilot_s >= max(QUERIES / workload.rate_per_s, MIN_PILOT_SLOS * workload.latency_s)
+    utilizations: list[FloatArray] = []
 
-    def run(seed: int) -> FloatArray:
+    def run(seed: int, duration_s: float = full_s) -> FloatArray:
         arrival_s = poisson(stream(seed, "arrivals"), workload.rate_per_s, duration_s)
         load = QueryLoad(arrival_s, items_of(sample, len(arrival_s), None, seed), routing)
         start_s = WARM_UP * duration_s
@@ -88,7 +92,11 @@ def judged(plan: Plan, profiles: Profiles, sample: PredictionTable) -> Verdict:
         return np.where(is_answered, totals.done_s - arrival_s, math.inf)[arrival_s >= start_s]
 
     def simulate() -> tuple[float, ...]:
-        return pooled_latency_s(map(run, count(0, 2)), workload), float(np.mean(utilizations, axis=0).max())
+        latency_s = pilot_latency_s(run(0, pilot_s), workload) if has_pilot else None
+        if latency_s is None:
+            utilizations.clear()
+            latency_s = pooled_latency_s(map(run, count(0, 2)), workload)
+        return latency_s, float(np.mean(utilizations, axis=0).max())
 
     latency_s, busiest = SIMULATIONS.get(simulation_key("full", network, routing, sample, workload), simulate)
     return Verdict(latency_s <= workload.latency_s, latency_s, workload.latency_s, busiest, is_pooled=True)
