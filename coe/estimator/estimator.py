@@ -573,11 +573,10 @@ class CascadeClassifier(ClassifierMixin, BaseEstimator):  # type: ignore[misc]  
         """
         *cascades, alone = certified
         (reference,) = alone.members
-        timer = Timer(self.named_estimators_, x)
-        reference_s = timer.time_estimator(reference)
-
         rivals = cascades[:MAX_TIMED_CASCADES]
-        seconds = zip(rivals, timer.time_cascades(rivals, self._predict_with, reference), strict=True)
+
+        reference_s, rivals_s = Timer(self.named_estimators_, x).time_cascades(rivals, self._predict_with, reference)
+        seconds = zip(rivals, rivals_s, strict=True)
 
         timed = [_with_costs(cascade, 1000 * cascade_s, 1000 * reference_s) for cascade, cascade_s in seconds]
         return (*timed, _with_costs(alone, 1000 * reference_s, 1000 * reference_s))

@@ -59,23 +59,22 @@ class Timer:
 
     def time_cascades(
         self, cascades: Sequence[Cascade], predict_with: Callable[[Cascade, Any], object], reference: str
-    ) -> list[float]:
-        """Return the time of each cascade's `predict`, in the calls that `time_estimator` uses for the reference."""
-        batch = self._batch(self._rows_to_compare(reference))
-        reference_s = self.time_estimator(reference)
+    ) -> tuple[float, list[float]]:
+        """Return the time of the reference model's own `predict`, and that of each cascade's in the same calls."""
+        rows = self._rows_to_compare(reference)
+        rivals = [self._estimators[reference].predict, *(partial(predict_with, cascade) for cascade in cascades)]
 
-        # All take turns, so that other work on the machine affects them alike.
         @cache
-        def ratios() -> FloatArray:
-            rivals = (self._estimators[reference].predict, *(partial(predict_with, cascade) for cascade in cascades))
-            seconds = np.array([[_time_call(predict, batch) for predict in rivals] for _ in range(COMPARISON_ROUNDS)])
-            return np.asarray(np.median(seconds[:, 1:] / seconds[:, :1], axis=0))
+        def seconds() -> FloatArray:
+            return _time_in_turns(rivals, self._batch(rows)) / rows
 
-        def time_cascade(number: int, cascade: Cascade) -> float:
+        reference_s = _cached(("predict", self._keys[reference]), lambda: float(np.median(seconds()[:, 0])))
+
+        def time_cascade(column: int, cascade: Cascade) -> float:
             key = (cascade.tiers_fingerprint(), *(self._keys[name] for name in (*cascade.members, reference)))
-            return _cached(key, lambda: float(ratios()[number]) * reference_s)
+            return _cached(key, lambda: float(np.median(seconds()[:, column] / seconds()[:, 0])) * reference_s)
 
-        return [time_cascade(number, cascade) for number, cascade in enumerate(cascades)]
+        return reference_s, [time_cascade(column, cascade) for column, cascade in enumerate(cascades, start=1)]
 
     def _time_scores(self, name: str) -> float:
         predict = partial(scores_and_answers, self._estimators[name])
@@ -87,7 +86,8 @@ class Timer:
         return max(MIN_CASCADE_ROWS, min(affordable_rows, self._sizes[-1]))
 
     def _time_per_row(self, predict: Predict, rows: int) -> float:
-        (timing,) = measure(predict, self._batch, [rows], clock=process_time, min_runs=10, max_s=0.2, warm_up_runs=1)
+        # The estimator has predicted before, and the median ignores one cold call.
+        (timing,) = measure(predict, self._batch, [rows], clock=process_time, min_runs=10, max_s=0.2, warm_up_runs=0)
         return timing.latency_p50_s / rows
 
     def _largest_batch_size(self, predict: Predict) -> int:
@@ -113,6 +113,21 @@ def _cached(key: tuple[str, ...], measure_seconds: Callable[[], float]) -> float
             _cached_seconds.clear()
         _cached_seconds[key] = seconds
     return _cached_seconds[key]
+
+
+def _time_in_turns(rivals: Sequence[Predict], batch: Any) -> FloatArray:
+    """Return the times of some functions, with a row for each round, until one is the fastest in most rounds.
+
+    They take turns, so that other work on the machine affects them alike.
+    """
+    seconds = []
+    for _ in range(COMPARISON_ROUNDS):
+        seconds.append([_time_call(predict, batch) for predict in rivals])
+
+        wins = np.bincount(np.argmin(seconds, axis=1))
+        if wins.max() > COMPARISON_ROUNDS // 2:
+            break
+    return np.array(seconds)
 
 
 def _time_call(predict: Predict, batch: Any) -> float:

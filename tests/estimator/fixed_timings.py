@@ -16,5 +16,7 @@ def fix_timings(monkeypatch, slow):
     monkeypatch.setattr(Timer, "_time_scores", seconds)
     monkeypatch.setattr(Timer, "time_estimator", seconds)
     monkeypatch.setattr(
-        Timer, "time_cascades", lambda timer, cascades, _predict, name: [seconds(timer, name) / 2] * len(cascades)
+        Timer,
+        "time_cascades",
+        lambda timer, cascades, _predict, name: (seconds(timer, name), [seconds(timer, name) / 2] * len(cascades)),
     )
