@@ -78,8 +78,9 @@ class LateShares:
 
         late = np.zeros(len(utilization))
         for is_this_fleet, row in zip(np.eye(len(self.late)), self.late, strict=True):
-            weight = np.interp(log_capacity, np.log(self.capacity_per_s), is_this_fleet)
-            late += weight * np.interp(utilization, UTILIZATIONS, row)
+            if row.any():
+                weight = np.interp(log_capacity, np.log(self.capacity_per_s), is_this_fleet)
+                late += weight * np.interp(utilization, UTILIZATIONS, row)
 
         excess_per_s = replay.excess_per_s
         return excess_per_s + late * (replay.rate_per_s - excess_per_s)

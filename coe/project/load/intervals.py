@@ -92,7 +92,8 @@ def _bin_widths_s(series: Series) -> FloatArray:
 
     # A bin reaches to the next time, unless that is much further away than is usual nearby.
     usual_s = np.full(len(distance_s), distance_s.min())
-    if len(distance_s) > NEIGHBORHOOD // 2:
+    is_regular = distance_s.max() == distance_s.min()
+    if len(distance_s) > NEIGHBORHOOD // 2 and not is_regular:
         usual_s = scipy.ndimage.median_filter(distance_s, size=NEIGHBORHOOD, mode="reflect")
 
     width_s = np.where(distance_s <= MAX_USUAL_RATIO * usual_s, distance_s, usual_s)

@@ -7,6 +7,8 @@ from dataclasses import replace
 
 from coe.errors import Infeasible
 from coe.ledger.report.views.comparison import ComparedPlan
+from coe.placement.request import PlanRequest
+from coe.placement.spare_voters import covering_requests
 from coe.project.folder import ProjectFolder
 from coe.project.quantities import per_second
 from coe.project.stages.pipeline import Stages
@@ -43,12 +45,18 @@ def compare(
 def _price(name: str, project: ProjectFolder, stages: Stages, changes: Changes, *, is_brief: bool) -> ComparedPlan:
     with variant_of(project, stages, changes) as variant:
         if changes or variant.is_forecast:
-            request = replace(variant.stages.plans.request(variant.cascades), has_reasons=not is_brief)
-            plan = variant.stages.plans.plan_for(request, is_brief=is_brief)
+            request = variant.stages.plans.request(variant.cascades)
+            plan = variant.stages.plans.plan_for(_for_table(request) if is_brief else request, is_brief=is_brief)
         else:  # `coe check` has stored this plan
             plan = stages.plans.plan_for(stages.plans.request(variant.cascades), is_brief=is_brief)
 
     return ComparedPlan(name, plan, variant.is_forecast, str(variant.failure or ""))
+
+
+def _for_table(request: PlanRequest) -> PlanRequest:
+    """Return a request without reasons, and without outages unless those decide which replicas are spared."""
+    needs_outages = any(covering_requests(request))
+    return replace(request, has_reasons=False, certify_without=request.certify_without if needs_outages else None)
 
 
 def _name_of(changes: Changes, project: ProjectFolder) -> str:
