@@ -3,7 +3,7 @@
     python -m benchmarks.planning.release_prices --against CHECKOUT [--projects 42] [--first-seed 120000] [--months]
         [--profiles FILE] [--traces FILE] [--results FILE] [--minutes 5] [--json OUT]
 
-Each project gives a plan and a baseline. If one costs over 2% more here, the other checkout's plan gets runs of a
+Each project gives a plan and a baseline. If one costs over 1% more here, the other checkout's plan gets runs of a
 million queries, since it may have met the SLO by chance. As in the scheduler, a plan that is sized by simulation must
 also meet it with its estimated timings at the slow end of their error.
 """
@@ -33,7 +33,7 @@ from coe.placement.simulator.month import resize, running_replicas
 from coe.types import Plan, Profile, Profiles
 
 ROOT = Path(__file__).parents[2]
-TOLERANCE = 0.02
+TOLERANCE = 0.01
 
 Worker = subprocess.Popen[str]
 
