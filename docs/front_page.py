@@ -31,7 +31,7 @@ SCREENSHOT = DOCS / "service-page.png"
 PICTURE = DOCS / "cascade.svg"
 
 DEMO_COMMAND = "make demo"
-WINDOW = "1085,722"
+WINDOW = "1085,750"
 TRAFFIC_S = 15
 """How long the simulated service runs before its screenshot."""
 COMMAND_AND_OUTPUT = re.compile(r"^\$ (.*)\n((?:(?!\$ |```).*\n)*)", flags=re.MULTILINE)

@@ -150,7 +150,7 @@ def test_a_browser_shows_who_answers_and_what_is_saved(look: Look) -> None:
     for figure in hour.summary.figures:
         words = filter(None, [figure.name, figure.text, figure.detail, figure.evidence])
         assert " ".join(words) in " ".join(text["head"].split())
-    assert f"{100 * (hour.tiers[0].agreement or 0):.0f}% answered" in text["pictures"]
+    assert f"{100 * (hour.tiers[0].agreement or 0):.0f}% answered here" in text["pictures"]
     assert f"large a100-node, {hour.summary.utilization.text} utilized" in text["pictures"]
     assert "Candidates" in text["pictures"]
     assert "chosen" in text["pictures"]

@@ -42,8 +42,11 @@ function flow(w) {
     if (n + 1 < count && rest > band) found.push(s("rect", {x: onX - 2, y: from + band, width: next - onX + 4, height: Math.max(1, rest - band - 3), fill: COLOURS[(n + 1) % COLOURS.length], "fill-opacity": .17}));
     const fits = (words, font) => widthOf(words, font) <= next - onX - 8, centred = {"text-anchor": "middle"}, middle = (onX + next) / 2, part = percent(share[n], share[n] && share[n] < .01 ? 1 : 0);
     if (band && fits(part, "650 12.5px")) {
-      const big = band > 62 && fits(part, "650 22px"), words = big && (isPlanned ? ["planned"] : notes[n] ? ["sent here"] : ["answered here", "answered"]).find(each => fits(each));
-      found.push(text(middle, from + band / 2 + (words ? 0 : 4), part, {class: "b", ...centred, style: big ? "font-size:22px" : ""}), words && text(middle, from + band / 2 + 18, words, centred));
+      // The label has the whole band, unless the boxes of later tiers reach up to it.
+      const isClear = models.slice(n + 1).every(later => top + height + 16 - (inBoxes ? 44 * later.length : 26) > from + band / 2 + 24);
+      const right = isClear && band > 62 ? width - end : next, centre = (onX + right) / 2, fitsBand = (words, font) => widthOf(words, font) <= right - onX - 8;
+      const big = band > 62 && fitsBand(part, "650 22px"), words = big && (isPlanned ? ["planned"] : notes[n] ? ["sent here"] : ["answered here", "answered"]).find(each => fitsBand(each));
+      found.push(text(centre, from + band / 2 + (words ? 0 : 4), part, {class: "b", ...centred, style: big ? "font-size:22px" : ""}), words && text(centre, from + band / 2 + 18, words, centred));
     }
     const onward = `${percent(1 - share.slice(0, n + 1).reduce((a, b) => a + b, 0))} escalated`;
     if (n + 1 < count && rest - band > 16 && fits(onward)) found.push(text(middle, from + band + (rest - band) / 2 + 3, onward, centred));
