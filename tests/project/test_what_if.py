@@ -15,6 +15,8 @@ from coe.cli.main import run
 from coe.placement.simulator import compiled_engine, verify
 from coe.placement.simulator.memo import SIMULATIONS
 from coe.project.check import upload_notes
+from coe.project.file import ProjectFile, ServiceSettings
+from coe.project.promise import Promise
 from coe.project.what_if.edits import edited
 from coe.project.what_if.machines import edit_machines
 from tests.support import factories
@@ -105,6 +107,112 @@ def test_a_what_if_costs_what_the_same_edit_of_the_file_does(folder, what_if, ed
 
     assert (usd(imagined), imagined.node_counts) == (usd(written), written.node_counts)
     assert usd(imagined) != usd(before)
+
+
+SEARCHED = {"cascade": None}
+WITH_MIDDLE = {
+    "cascade": None,
+    "models": {"small": "noisy_models:small", "middle": "noisy_models:middle", "large": "noisy_models:large"},
+    "timings": timings() | {"middle": {"T4": {1: "12 ms"}, "L4": {1: "8 ms"}, "core": {1: "600 ms"}}},
+}
+WITHOUT_SLO = {key: value for key, value in PROMISE.items() if key != "p99"}
+WITHOUT_LABELS = SEARCHED | {"promise": {"differs": "at most 2% from large", "p99": "2 s", "load": "120/s"}}
+AT_THE_EDGE = {
+    "machines": [{T4: {"usd_per_hour": 0.45, "site": "edge"}}, {L4: {"usd_per_hour": 0.72, "site": "cloud"}}]
+}
+
+
+def sites(usd_per_gb):
+    return {
+        "ingress": "edge",
+        "links": {"cloud": {"round_trip": "40 ms", "bandwidth": "1 Gbit/s", "usd_per_gb": usd_per_gb}},
+    }
+
+
+# A key, its new value, and the other settings with which it changes the plan.
+KEY_EDITS = [
+    ("models.large", "noisy_models:middle", SEARCHED),
+    ("quotas", {"aws/g6*": "0 vCPUs"}, {}),
+    ("sites", sites(5000), AT_THE_EDGE | {"sites": sites(0)}),
+    ("prices.discount", "12%", {"machines": [T4, L4]}),
+    ("memory_gib.large", 20, {"machines": [{T4: 0.1}, {L4: 0.72}]}),
+    ("escalate_on", "disagreement", SEARCHED),
+    ("most_tiers", 3, WITH_MIDDLE | {"promise": PROMISE | {"load": "5000/s", "accuracy": "within 1% of large"}}),
+    ("prevalence", {"yes": "5%"}, {"promise": PROMISE | {"load": "5000/s"}}),
+    ("mistakes", {"yes": {"no": "5 USD"}}, SEARCHED | {"prevalence": {"yes": "49%"}}),
+    ("data", "fewer.csv", {}),
+    ("promise.accuracy", "within 15% of large", SEARCHED),
+    ("promise.budget", "100000 USD/month", SEARCHED),
+    ("promise.each_class", "within 0.5 points", SEARCHED),
+    ("promise.confidence", "99.99%", SEARCHED | {"promise": PROMISE | {"load": "5000/s"}}),
+    ("promise.survive_node_loss", True, {}),
+    ("promise.differs", "at most 15% from large", WITHOUT_LABELS),
+    *((f"promise.{key}", "45 ms", {"promise": WITHOUT_SLO | {key: "2 s"}}) for key in ("p50", "p90", "p95")),
+    ("service.router_time", "100 ms", {}),
+    ("service.degraded", "answer", {}),
+    ("service.slow_calls", "abandon", {}),
+    ("service.hung_calls", "warn", {}),
+    ("service.audits", None, {"cascade": ["small"], "promise": PROMISE | {"accuracy": "within 15% of large"}}),
+    ("service.billing", {"usd_per_month": {"disks": 2000}}, {"machines": [{T4: 0.1}, {L4: 0.72}]}),
+]
+
+
+def with_value(settings, key, value):
+    first, _, rest = key.partition(".")
+    return settings | {first: with_value(settings.get(first, {}), rest, value) if rest else value}
+
+
+def decisions(plan):
+    return usd(plan), plan.node_counts, plan.cascade.tiers, plan.placements, plan.workload
+
+
+@pytest.mark.long
+@pytest.mark.parametrize(("key", "value", "others"), KEY_EDITS, ids=[key for key, _, _ in KEY_EDITS])
+def test_a_what_if_of_any_other_key_forecasts_the_plan_of_the_edited_file(tmp_path, key, value, others):
+    folder = write_project(tmp_path / "now", {"small": 0.3, "middle": 0.15, "large": 0.05}, **SETTINGS)
+    (folder / "fewer.csv").write_text("".join((folder / "rows.csv").read_text().splitlines(keepends=True)[:2000]))
+    models = {name: f"noisy_models:{name}" for name in ("small", "large")}
+    project = rewrite(folder, {"models": models} | others)
+
+    settings = with_value(yaml.safe_load((folder / "coe.yaml").read_text()), key, value)
+    written = rewrite(shutil.copytree(folder, tmp_path / "edited"), settings)
+
+    # Many of these need a new test, which no what-if runs. So the edited file gets a forecast too.
+    imagined = decisions(project.plan(what_if={key: value}))
+    assert imagined == decisions(written.plan(what_if={"load": "1x"}))
+    assert imagined != decisions(project.plan(what_if={"load": "1x"}))
+
+
+NOT_PLANNED = {"name", "answer_cache"} | {
+    f"service.{key}"
+    for key in (
+        *("code", "machine_image", "image", "self_check", "port", "route_prefix", "grpc_port"),
+        *("readiness", "ledger", "tracing", "logs", "redis", "kubernetes"),
+    )
+}
+"""The keys that only the service or a job reads."""
+FOR_OTHER_PROJECTS = {
+    *("multi_label", "moderation", "long_texts", "preprocessing", "share_replicas", "service.request_format"),
+    *("routes", "traffic", "students", "service.host", "service.access"),
+}
+"""The keys without a case. They need texts, images, LLMs, students, or a fleet that more routers make cheaper."""
+
+
+def test_every_key_that_affects_the_plan_has_a_case():
+    sections = {"promise": Promise, "service": ServiceSettings}
+    keys = ProjectFile.model_fields.keys() - sections.keys()
+    keys |= {f"{name}.{key}" for name, section in sections.items() for key in section.model_fields}
+
+    paths = [path for path, _, _ in KEY_EDITS]
+    for _, edit in EDITS:
+        for name, value in edit.items():
+            if name in sections:
+                paths += [f"{name}.{key}" for key in value if value[key] != SETTINGS.get(name, {}).get(key)]
+            else:
+                paths.append(name)
+    with_case = {path if path in keys else path.partition(".")[0] for path in paths}
+
+    assert keys - with_case == NOT_PLANNED | FOR_OTHER_PROJECTS
 
 
 @pytest.mark.slow
