@@ -276,7 +276,7 @@ class Project(ClassifierProject):
         return kind_of(self).find_plan(load, what_if)
 
     @restoring_threads()
-    def predict(self, items: Any, *, as_labels: bool = False) -> NDArray[Any]:
+    def predict(self, items: Any, *, as_labels: bool = False, details: bool = False) -> NDArray[Any]:
         """Classify items with the certified cascade, in this process and without Ray.
 
         The answers are those of the service. Nothing is audited or billed. If the data is absent, the plan is the one
@@ -287,6 +287,8 @@ class Project(ClassifierProject):
                 dict or tuple of batched tensors.
             as_labels: Whether to answer with values like the data's labels, such as ``22`` instead of ``"22"``. Sets
                 of labels then become an array of 0 and 1, with a column per label.
+            details: Whether to return a dict for each item, with its `answer`, its `tier`, and the `tiers` that explain
+                it as in a reply of the service. It takes precedence over `as_labels`.
 
         Returns:
             Each item's class name, or None if all models abstain. A set of labels is named by its JSON list.
@@ -317,9 +319,9 @@ class Project(ClassifierProject):
                 raise InvalidInput(Problem("predict", f"would send {requests}", remedy=remedy))
             self._local_cascade = LocalCascade(plan, self.folder, features)
 
-        names = self._local_cascade.predict(items)
+        names = self._local_cascade.predict(items, details=details)
         label_type = None if self.file.data is None else self.file.data.label_type
-        return to_labels(names, plan.pool, label_type) if as_labels else names
+        return to_labels(names, plan.pool, label_type) if as_labels and not details else names
 
     @restoring_threads()
     def bind(

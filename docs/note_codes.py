@@ -109,6 +109,7 @@ NOTE_CODES: dict[NoteCode, str] = {
     "cheaper_option": "A searched cascade, or the reference model alone in float16, would cost much less.",
     "cheaper_instance_types": "Instance types outside `machines` would cost less.",
     "autoscaling": "Autoscaling may lower the cost.",
+    "at_peak": "A looser limit at the peak would make a fixed fleet smaller.",
     "float16": "float16 would cost less.",
     "more_rows": "More rows would certify a larger saving.",
     "simpler_cascade": "Fewer models get most of the saving.",

@@ -1,7 +1,7 @@
 """Measure how often certificates are wrong, by resampling a population with known error rates.
 
     python -m benchmarks.classifiers.coverage [--resamples 1000] [--data FOLDER | --groups | --edits | --folds
-         | --defaults] [--json OUT]
+         | --defaults | --peaks] [--json OUT]
 
 The population is simulated models with correlated errors, or with --data the recorded predictions of real models (a
 folder as for `benchmarks.classifiers.cascades`). The sequence of thresholds is fixed on other items. Each resample is certified
@@ -21,6 +21,8 @@ With --groups, the rows come in groups of equal and unequal sizes: see `benchmar
 `benchmarks.classifiers.coverage_folds`.
 
 With --defaults, the rows repeat, share IDs or drift: see `benchmarks.classifiers.coverage_defaults`.
+
+With --peaks, the certificates are those of `at_peak`: see `benchmarks.classifiers.coverage_peaks`.
 """
 
 from __future__ import annotations
@@ -37,6 +39,8 @@ from benchmarks.classifiers.coverage_defaults import covered_under_defaults
 from benchmarks.classifiers.coverage_edits import wrong_histories
 from benchmarks.classifiers.coverage_folds import ROWS, Kind, wrong_certificates
 from benchmarks.classifiers.coverage_groups import covered_with_groups
+from benchmarks.classifiers.coverage_peaks import EPSILON as PEAK_CLAIMS
+from benchmarks.classifiers.coverage_peaks import wrong_peak_certificates
 from benchmarks.classifiers.coverage_reduced import covered_without_voters
 from benchmarks.figures import publish
 from coe.cascade.certify import initial_levels
@@ -235,6 +239,16 @@ def covered_with_folds(resamples: int) -> list[dict[str, object]]:
     ]
 
 
+def covered_at_peaks(resamples: int) -> list[dict[str, object]]:
+    """Return the share of wrong certificates of `at_peak`, for each claim and sample size."""
+    rng = np.random.default_rng(18)
+    return [
+        _row(f"{claim}, at_peak", items, resamples, *wrong_peak_certificates(claim, items, resamples, DELTA, rng))
+        for claim in PEAK_CLAIMS
+        for items in SIZES[2:]
+    ]
+
+
 def main() -> None:
     """Measure and publish."""
     parser = argparse.ArgumentParser(description=__doc__, formatter_class=argparse.RawDescriptionHelpFormatter)
@@ -245,11 +259,15 @@ def main() -> None:
     rows.add_argument("--edits", action="store_true", help="only the histories of edited costs")
     rows.add_argument("--folds", action="store_true", help="only the cross-validated students")
     rows.add_argument("--defaults", action="store_true", help="only dependent rows under default settings")
+    rows.add_argument("--peaks", action="store_true", help="only the two thresholds of at_peak")
     parser.add_argument("--json", metavar="OUT")
     args = parser.parse_args()
     if args.defaults:
         rows_by_kind = covered_under_defaults(args.resamples, np.random.default_rng(17))
         publish("coverage under defaults", list(rows_by_kind), args.json)
+        return
+    if args.peaks:
+        publish("coverage at peaks", covered_at_peaks(args.resamples), args.json)
         return
     if args.edits:
         publish("coverage with edits", covered_with_edits(args.resamples), args.json)

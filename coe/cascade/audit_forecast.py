@@ -41,10 +41,10 @@ def missed_shares(cascade: Cascade, sample: PredictionTable, classes: Iterable[s
 
 def _answers_and_audits(cascade: Cascade, sample: PredictionTable) -> tuple[IntArray, IntArray]:
     """Return the cascade's answers, and those that audits would compare them with."""
-    from coe.cascade.evaluate import route, tier_outputs
+    from coe.cascade.evaluate import evenly_chosen, route, tier_outputs
 
     if cascade.shadow_of is not None:  # every answer is compared with that model's
-        return route(cascade.unmonitored, sample).answer, route(cascade, sample).answer
+        return route(cascade.unmonitored, sample).answer, sample.outputs([cascade.shadow_of]).answers[:, 0]
 
     # As in the router, the voters that the last tier would carry abstain from an audit.
     last_tier = cascade.tiers[-1]
@@ -53,8 +53,14 @@ def _answers_and_audits(cascade: Cascade, sample: PredictionTable) -> tuple[IntA
     audited = decide(last_tier, replace(outputs, answers=np.where(is_carried, ABSTAINED, outputs.answers)))
 
     routing = route(cascade, sample)
-    is_early = routing.tier < len(cascade.tiers) - 1
-    return routing.answer, np.where(is_early, audited.answer, routing.answer)
+    answers, tiers = routing.answer, routing.tier
+    if cascade.borderline is not None:  # audits judge the mixture that uses the whole credit
+        strict = route(cascade.off_peak, sample)
+        is_loose = evenly_chosen(len(sample), cascade.borderline.credit)
+        answers, tiers = np.where(is_loose, answers, strict.answer), np.where(is_loose, tiers, strict.tier)
+
+    is_early = tiers < len(cascade.tiers) - 1
+    return answers, np.where(is_early, audited.answer, answers)
 
 
 def _share_upper_bound(mask: BoolArray, sample: PredictionTable, delta: float) -> float:

@@ -182,7 +182,7 @@ def _check_counts_match(cascade: Cascade, certificate: Certificate, sample: Pred
         class_limits={loss.name: loss.epsilon for loss in certificate.classes},
         strata_limits=tuple(stratum.epsilon or 0.0 for stratum in certificate.strata),
     )
-    counts, classes = guarantee.count_losses(route(cascade, sample).answer, sample)
+    counts, classes = guarantee.count_losses(route(cascade.off_peak, sample).answer, sample)
 
     stated_counts = [_stated_counts(certificate), *map(class_counts, certificate.classes)]
     actual_counts = [counts, *map(class_counts, classes)]

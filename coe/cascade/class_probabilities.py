@@ -37,8 +37,10 @@ _MAX_NEWTON_STEPS = 50
 
 def scales_for_workload(cascade: Cascade, sample: PredictionTable, workload: Workload) -> tuple[ProbabilityScale, ...]:
     """Fit each tier's scale to the labels, or to the reference model if the plan stands in for that model."""
-    if cascade.shadow_of is not None:  # replies contain only that model's vote
+    if not cascade.serves_clients:  # replies contain only the reference model's vote
         return (ProbabilityScale(reference_voter=0),) * len(cascade.tiers)
+
+    cascade = cascade.without_shadow
     if workload.is_label_free:
         return scales_to_reference(cascade, sample, workload.reference, len(sample.classes), sample.weights)
     return fitted_scales(cascade, sample)

@@ -199,6 +199,12 @@ class PairedCounts:
             return excess_upper_bound(self.losses, self.gains, self.items, delta, target=epsilon)
         return loss_upper_bound(self.losses, self.items, delta)
 
+    def untuned_upper_bound(self, delta: float) -> float:
+        """Return an upper bound with confidence ``1 - delta`` that suits any limit. Strata share `delta` equally."""
+        strata = self._weighted_strata()
+        total = sum(share * counts._exact_upper_bound(delta / len(strata), 0.0) for share, counts in strata)
+        return max(total, block_upper_bound(self.blocks, delta))
+
     def with_upper_bounds(self, delta: float) -> tuple[PairedCounts, float]:
         """Bound a risk that has no limit to test, with confidence ``1 - delta``. The claim must not be ``excess``.
 

@@ -9,7 +9,7 @@ from __future__ import annotations
 import numpy as np
 
 from coe.cascade.rules import Scored, rule_of
-from coe.types import MISSING_VOTE, Tier
+from coe.types import MISSING_VOTE, BoolArray, Tier
 from coe.types.tables import Decision, Outputs
 
 
@@ -70,3 +70,8 @@ def decide_from_scores(scored: Scored, bar: float, outputs: Outputs) -> Decision
         degraded=has_missing_vote,
         settled=np.asarray(settled, dtype=np.bool_),
     )
+
+
+def is_borderline(strict: Decision, loose: Decision) -> BoolArray:
+    """Return whether each item is accepted only with the loose one of a tier's two thresholds."""
+    return loose.accepted & ~strict.accepted & strict.settled

@@ -27,6 +27,8 @@ from coe.types.tables import Outputs, PredictionTable
 CONFIDENCE = 0.95
 """The confidence level of reported intervals."""
 
+_GOLDEN_RATIO = (1 + math.sqrt(5)) / 2
+
 _CONCLUSIVE_ROWS = 10
 """If the reference model is correct on this many rows of a class, less than half its recall is not due to chance."""
 
@@ -63,6 +65,8 @@ class Routing:
 def route(cascade: Cascade, table: ModelOutputs) -> Routing:
     """Route every item of a prediction table through a cascade, using the recorded outputs.
 
+    A cascade with two thresholds is routed as at a peak, which its fleet is sized for.
+
     Args:
         cascade: The cascade.
         table: The outputs of all models of the cascade, such as a `PredictionTable`.
@@ -77,7 +81,7 @@ def route(cascade: Cascade, table: ModelOutputs) -> Routing:
         >>> bool((routing.tier == 0).mean() > 0.5)          # most are answered by the first tier
         True
     """
-    routing = route_through_tiers(cascade, table)
+    routing = route_through_tiers(cascade.at_peak, table)
     if cascade.shadow_of is not None:
         return _in_shadow_mode(routing, cascade, cascade.shadow_of, table)
     return routing
@@ -86,7 +90,7 @@ def route(cascade: Cascade, table: ModelOutputs) -> Routing:
 def route_through_tiers(
     cascade: Cascade, table: ModelOutputs, before_tier: Callable[[Tier, IntArray], None] = lambda *_: None
 ) -> Routing:
-    """Return `route` without shadow mode. `before_tier` gets each tier's items before their votes are read."""
+    """Return `route` without shadow mode or a peak. `before_tier` gets each tier's items before it reads votes."""
     items = len(table)
     last_index = len(cascade.tiers) - 1
     routing = Routing(
@@ -125,7 +129,7 @@ def route_through_tiers(
 
 
 def _in_shadow_mode(routing: Routing, cascade: Cascade, reference: str, table: ModelOutputs) -> Routing:
-    """Extend every route to the reference model, whose answer replaces the cascade's."""
+    """Extend the routes to the reference model, whose answer replaces the cascade's, except for the live share."""
     reference_tier = cascade.tier_of(reference)
 
     asked = routing.asked.copy()
@@ -135,7 +139,18 @@ def _in_shadow_mode(routing: Routing, cascade: Cascade, reference: str, table: M
             asked[:, column] |= (routing.tier < tier) | (tier == reference_tier)
 
     answer = table.outputs([reference]).answers[:, 0]
-    return Routing(answer, np.maximum(routing.tier, reference_tier), answer == MISSING_VOTE, asked)
+    is_live = evenly_chosen(len(table), cascade.live_share)
+    return Routing(
+        answer=np.where(is_live, routing.answer, answer),
+        tier=np.where(is_live, routing.tier, np.maximum(routing.tier, reference_tier)),
+        degraded=np.where(is_live, routing.degraded, answer == MISSING_VOTE),
+        asked=np.where(is_live[:, None], routing.asked, asked),
+    )
+
+
+def evenly_chosen(items: int, share: float) -> BoolArray:
+    """Return a mask of a share of the items. Steps of the golden ratio follow no period that the items may have."""
+    return (np.arange(items) * _GOLDEN_RATIO) % 1 < share
 
 
 def deciding_scores(cascade: Cascade, table: PredictionTable, routing: Routing) -> FloatArray:

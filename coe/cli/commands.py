@@ -23,6 +23,7 @@ from coe.project.kind import BenchOptions, Output, PlanOptions, ProjectKind, Rep
 from coe.project.quantities import increase, per_second
 from coe.project.services import naming_application
 from coe.types.billing import REPORT_SETTINGS
+from coe.utils.escapes import escape_controls
 
 AsJson = Annotated[bool, typer.Option("--json", help="Print JSON.")]
 Name = Annotated[str | None, typer.Option("--name", help="The Ray Serve application, if the project runs as several.")]
@@ -67,7 +68,7 @@ def init(
     # The files may be somebody else's, so nothing is agreed.
     is_example = llm or ensemble
     if not is_example and (text := write_proposal(folder, model)) is not None:
-        print(text)
+        print(escape_controls(text))
         say(f"wrote coe.yaml without loading any model. Review it, then run: {there}coe check")
         return
     say(f"wrote {', '.join(write_starter(folder, llm=llm, ensemble=ensemble))}")
@@ -142,7 +143,7 @@ def _check_log(log: Path, more: Sequence[Path], *, yes: bool, per_month: float |
         with steps() as progress:
             progress(reading, 0, 1)
             shown = overview(log, *more, requests_per_month=per_month)
-        print(shown)
+        print(escape_controls(str(shown)))
         return
 
     ask_first(HERE, yes=yes)
@@ -157,7 +158,7 @@ def _check_log(log: Path, more: Sequence[Path], *, yes: bool, per_month: float |
             progress=lambda done, total: progress("querying the cheap models", done, total),
             person=person_judge(),
         )
-    print(found)
+    print(escape_controls(str(found)))
 
 
 def up(
@@ -197,7 +198,7 @@ def up(
         deploy = partial(kind.switch_release, "rollback" if rollback else "resume") if rollback or resume else kind.up
         service = deploy(local=local, address=address, replace=replace, notify=say)
         text = str(service)
-    print(text)
+    print(escape_controls(text))
 
 
 def forget(
@@ -280,6 +281,10 @@ def report(
     differing: Annotated[
         bool, typer.Option("--differing", help="Print the audited queries that differ as CSV, to label them.")
     ] = False,
+    query: Annotated[
+        str | None,
+        typer.Option("--query", metavar="ID", help="Explain the answer to this item, with each model's vote."),
+    ] = None,
     details: Details = False,
     name: Name = None,
 ) -> None:
@@ -289,18 +294,20 @@ def report(
     Example:
       coe report
       coe report --details
+      coe report --query order-17
       coe report --html report.html
       coe report --month 2026-12 --cloud-export cur/ --html december.html
       coe report --month 2026-12 --focus
     """
     refuse_together(all=every, html=html, jobs=jobs)
-    refuse_together(all=every, bench=benched, jobs=jobs, labels=labels, differing=differing)
+    refuse_together(all=every, bench=benched, jobs=jobs, labels=labels, differing=differing, query=query)
     refuse_together(html=html, json=as_json, differing=differing)
+    refuse_together(html=html, query=query)
     if focus or exports or month is not None:
         refuse_together(focus=focus, json=as_json, html=html)
         option = "focus" if focus else "cloud_export" if exports else "month"
         refuse_together(**{option: True}, bench=benched)
-        refuse_together(**{option: True}, jobs=jobs, labels=labels, differing=differing)
+        refuse_together(**{option: True}, jobs=jobs, labels=labels, differing=differing, query=query)
         with naming_application(name):
             _print_statement(folder, month, exports or (), html, focus=focus, as_json=as_json)
         return
@@ -309,7 +316,7 @@ def report(
     if benched:  # compares with the models' answers, and makes them again where the models have changed
         ask_first(folder)
     with naming_application(name), _opened_for_report(folder) as kind:
-        options = ReportOptions(html, as_json, benched, every, labels, differing, details)
+        options = ReportOptions(html, as_json, benched, every, labels, differing, details, query)
         output = job_report(kind.project, as_json) if jobs else kind.report(options)
     _print(output)
 

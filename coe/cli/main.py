@@ -21,6 +21,7 @@ from typer.core import TyperGroup
 
 import coe
 from coe.errors import CoeError, InvalidInput, command_folder, is_cluster_folder
+from coe.utils.escapes import escape_controls
 
 VERBS = {
     "init": ("coe.cli.commands:init", "Create a coe.yaml or a starter project."),
@@ -174,7 +175,7 @@ def run(arguments: list[str]) -> int:
                 file=sys.stderr,
             )
             return 1
-        print(f"error: {type(error).__name__}: {error}", file=sys.stderr)
+        print(escape_controls(f"error: {type(error).__name__}: {error}"), file=sys.stderr)
         print(
             "This is a bug in coe, not a problem with your files. Set COE_TRACEBACK=1 to see the traceback.",
             file=sys.stderr,
@@ -214,7 +215,7 @@ def _complain(error: CoeError) -> None:
     if len(lines) > 1:
         lines = [f"{len(lines)} problems", *(f"  {line}" for line in lines)]
 
-    print("error: " + "\n".join(lines), file=sys.stderr)
+    print("error: " + escape_controls("\n".join(lines)), file=sys.stderr)
 
 
 def _forget_project() -> None:

@@ -195,7 +195,7 @@ class Classifiers(ProjectKind):
     def simulate(self, options: SimulateOptions) -> Output:
         from coe.placement.simulator.simulation import Simulation
 
-        simulator = self._simulator(self._scenario(options))
+        simulator = self._simulator(self._scenario(options), is_trace=options.trace is not None)
         arrival_s = _arrival_times(options, simulator.plan)
 
         step = "simulating"
@@ -233,9 +233,13 @@ class Classifiers(ProjectKind):
             return None
         return Scenario().with_scaling(scaling)
 
-    def _simulator(self, scenario: Scenario | None) -> Simulator:
-        """Set up a simulation of the plan on the test rows, or on the certification rows if there are none."""
+    def _simulator(self, scenario: Scenario | None, *, is_trace: bool = False) -> Simulator:
+        """Set up a simulation of the plan on the test rows, or on the certification rows if there are none.
+
+        With `at_peak`, only a trace has the quiet hours that earn the credit. Any other load starts with enough.
+        """
         from coe.placement.corrections import reweighted
+        from coe.placement.simulator.compiled_run import with_saved_credit
         from coe.placement.simulator.simulation import Simulator
 
         results = self.results
@@ -246,7 +250,9 @@ class Classifiers(ProjectKind):
         rows = table.split("test" if (table.splits == "test").any() else "certification")
         rows = reweighted(rows, self.results.stages.plans.observed_reaches())
         listed_types = tuple(offer.node_type for offer in self.results.stages.plans.prices.offers)
-        return Simulator(plan, profiles, rows, scenario, listed_types=listed_types)
+        return Simulator(
+            plan if is_trace else with_saved_credit(plan), profiles, rows, scenario, listed_types=listed_types
+        )
 
     def up(
         self, *, local: bool = False, address: str | None = None, replace: bool = False, notify: Notify = lambda _: None
@@ -292,9 +298,13 @@ class Classifiers(ProjectKind):
 
     def report(self, options: ReportOptions) -> Output:
         from coe.deploy.services.bills import past_bills, report
+        from coe.deploy.services.query_report import report_on_query
         from coe.ledger.report.views.text import render_brief, render_history, render_text
         from coe.project.job_records import job_report, jobs_of
         from coe.project.served_plan import SERVED
+
+        if options.query_id is not None:
+            return report_on_query(self.results, options.query_id, as_json=options.as_json)
 
         # A project that has only scored files reports on those jobs.
         project = self.project

@@ -20,8 +20,8 @@ import orjson
 
 from coe.types.records import Answer, Audit, Auditing, BatchRun, NodeSpan, Record
 
-VERSION = 4
-READABLE = (1, 2, 3, 4)
+VERSION = 5
+READABLE = (1, 2, 3, 4, 5)
 LETTERS: dict[str, type[Record]] = {"N": NodeSpan, "B": BatchRun, "A": Answer, "S": Auditing, "U": Audit}
 _LETTER_OF = {kind: letter for letter, kind in LETTERS.items()}
 _PREFIX_OF = {kind: (letter,) for letter, kind in LETTERS.items()}
@@ -114,9 +114,16 @@ def all_encoded(records: Sequence[Record]) -> str:
 
 
 def _values(record: Record) -> tuple[object, ...]:
-    """Return the letter and the fields of a record. An answer has its last two fields only after a fault."""
+    """Return the letter and the fields of a record, without the empty texts at the end of an answer."""
     values = _PREFIX_OF[type(record)] + record
-    return values[:-2] if type(record) is Answer and not (record.without or record.cause) else values
+    if type(record) is not Answer or record.borderline or record.side:
+        return values
+    return values[:-2] if record.votes or record.without or record.cause else values[:-5]
+
+
+def answer_start(query_id: str) -> bytes:
+    """The bytes with which the line of every answer to an ID begins."""
+    return orjson.dumps(["A", query_id.encode(errors="replace").decode()])[:-1] + b","
 
 
 def remark_line(remark: Remark) -> str:

@@ -16,8 +16,8 @@ import orjson
 
 from coe.errors import InvalidInput, Problem, WrongKind
 from coe.io.storage.migrations.ledgers import migrate_record, plan_named_by
-from coe.ledger.lines import READABLE, Deleted, End, LostRecords, number_in, understood
-from coe.types.records import Record
+from coe.ledger.lines import READABLE, Deleted, End, LostRecords, answer_start, number_in, understood
+from coe.types.records import Answer, Record
 
 END = b'["E"'
 """The beginning of the last line of a closed file."""
@@ -79,6 +79,17 @@ class PartReader:
             else:
                 self.held += 1
                 yield migrate_record(entry, self.version)
+
+    def answers_to(self, query_id: str) -> Iterator[Answer]:
+        """The answers to one ID. Only their lines are parsed."""
+        start = answer_start(query_id)
+        for number, line, is_whole in _numbered(self.path):
+            if (
+                is_whole
+                and line.startswith(start)
+                and type(entry := understood(_parsed(self.path, number, line))) is Answer
+            ):
+                yield entry
 
 
 def opened(path: Path) -> PartReader | None:

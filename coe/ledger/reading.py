@@ -25,7 +25,7 @@ from coe.ledger.sums_file import Position
 from coe.ledger.unwritten import Unwritten, is_disk_full, plan_prefix, read_markers
 from coe.types.billing import DAY_S
 from coe.types.notes import RoutineNote
-from coe.types.records import NodeSpan, Record
+from coe.types.records import Answer, NodeSpan, Record
 from coe.types.sums import (
     ALL_TIME,
     CallSums,
@@ -201,6 +201,10 @@ class LedgerReader:
     def as_written(self) -> Iterator[Record]:
         """All records, with each ledger's node time in its original place."""
         return self._passing(keeps_order=True)
+
+    def answers_to(self, query_id: str) -> Iterator[Answer]:
+        """The answers to one ID, far faster than from all records."""
+        return (answer for ledger in self._ledgers for part in ledger.parts() for answer in part.answers_to(query_id))
 
     def sums(self) -> LedgerSums:
         """The hourly sums of all records, also of those without a line. The gaps are known after that."""

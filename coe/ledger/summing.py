@@ -13,6 +13,7 @@ import numpy as np
 
 from coe.ledger.node_time import Spans
 from coe.types import MISSING_VOTE, FloatArray
+from coe.types.decisions import count_decisions
 from coe.types.records import STARTING, Answer, Audit, Auditing, BatchRun, NodeSpan, Record
 from coe.types.sums import HOUR_S, TIMED, CallSums, HourSums, add_counts, audit_terms, bucket_counts
 
@@ -80,13 +81,13 @@ class Tally:
 
     def _add_kinds(self, kinds: dict[type, list[Any]], one_in: int, weight: int) -> None:
         self.merge((), kinds[NodeSpan])
-        for answers in _columns_by_hour(kinds[Answer], "done_s"):
-            self._add_answers(answers, weight)
+        for records, answers in _columns_by_hour(kinds[Answer], "done_s"):
+            self._add_answers(records, answers, weight)
         alike: dict[object, list[BatchRun]] = defaultdict(list)
         for run in kinds[BatchRun]:
             alike[_kind_of_call(run)].append(run)
         for runs in alike.values():
-            for calls in _columns_by_hour(runs, "start_s"):
+            for _, calls in _columns_by_hour(runs, "start_s"):
                 self._add_calls(runs[0], calls, one_in, weight)
         for audit in kinds[Audit]:
             hour = self._hour(audit.done_s, self.auditing)
@@ -95,7 +96,7 @@ class Tally:
                 add_counts(hour.audits.setdefault(audit.outcome, {}), {int(audit.last): 1})
                 hour.audit_weights.add(audit)
 
-    def _add_answers(self, answers: Any, weight: int) -> None:
+    def _add_answers(self, records: Sequence[Answer], answers: Any, weight: int) -> None:
         arrival_s, done_s = _finite(answers.arrival_s), answers.done_s
         hour, took_s = self._hour(done_s[0], self.auditing), done_s - arrival_s
         hour.cover(float(arrival_s.min()), float(done_s.max()))
@@ -115,6 +116,7 @@ class Tally:
             add_counts(hour.without, {voters: weight * n for voters, n in Counter(answers.without).items() if voters})
         if any(answers.cause):
             add_counts(hour.causes, {cause: weight * n for cause, n in Counter(answers.cause).items() if cause})
+        add_counts(hour.decisions, {key: weight * n for key, n in count_decisions(records).items()})
         add_counts(hour.latency, bucket_counts(took_s, weight))
 
     def _add_calls(self, like: BatchRun, calls: Any, one_in: int, weight: int) -> None:
@@ -143,15 +145,15 @@ class Tally:
             known.merge(sums)
 
 
-def _columns_by_hour(records: Sequence[Any], time: str) -> Iterator[Any]:
-    """For each hour of the field `time` one record whose fields are the columns of its records; that field is an array."""
+def _columns_by_hour(records: Sequence[Any], time: str) -> Iterator[tuple[Sequence[Any], Any]]:
+    """For each hour of the field `time`, its records and one whose fields are their columns; that field is an array."""
     if not records:
         return
     values, width = list(chain.from_iterable(records)), len(records[0])  # zip would make an iterator for each record
     columns = records[0]._make(values[number::width] for number in range(width))
     times_s = _finite(getattr(columns, time))
     if times_s.min() // HOUR_S == times_s.max() // HOUR_S:
-        yield columns._replace(**{time: times_s})
+        yield records, columns._replace(**{time: times_s})
         return
     hours = times_s // HOUR_S
     for hour in np.unique(hours):

@@ -26,7 +26,7 @@ from coe.cascade.evaluate import Routing, route
 from coe.errors import Infeasible
 from coe.placement.simulator import compiled_engine, verify
 from coe.placement.simulator.arrivals import stream
-from coe.placement.simulator.compiled_run import service_jitter
+from coe.placement.simulator.compiled_run import run_compiled, service_jitter, with_saved_credit
 from coe.placement.simulator.figures import placements_of
 from coe.placement.simulator.memo import SIMULATIONS
 from coe.placement.simulator.network import Z99, Network, QueryLoad, as_called, items_of, network_of, profile_of
@@ -147,7 +147,24 @@ class Judge:
             return None
 
         backlog_s = self._backlog_s(plan) if slowdowns else ()
+        if plan.cascade.borderline is not None and not self._absorbs_borderline(plan, backlog_s):
+            return None
         return Acceptance(max(short_s, verdict.worst_s), backlog_s, str(verdict))
+
+    def _absorbs_borderline(self, plan: Plan, backlog_s: tuple[float, ...]) -> bool:
+        """Return whether a plan meets its SLO although borderline queries take the room that its last tier has left."""
+        if not self.is_fast(plan):
+            return False
+
+        served = with_saved_credit(plan).model_copy(update={"backlog_s": backlog_s})
+        arrivals, items = self._queries(self._query_count(plan), _FIRST_SEED)
+        arrival_s = arrivals / plan.workload.rate_per_s
+
+        inputs = (self._inputs.profiles, self._inputs.sample)
+        run = run_compiled(
+            served, *inputs, arrival_s, item=items, warm_up_s=verify.WARM_UP * arrival_s[-1], sheds_load=True
+        )
+        return verify.verdict([run.figures], plan.workload).kept
 
     def latency_s(self, plan: Plan, slowdowns: Slowdowns, screened_s: float | None = None) -> float:
         """Return the worse latency in short runs: with the slowdowns, and as planned unless that misses."""
@@ -190,7 +207,7 @@ class Judge:
         return network_of(plan, self._inputs.profiles, self._inputs.sample).at_fixed_shares()
 
     def _routing(self, plan: Plan) -> Routing:
-        tiers = plan.cascade.tiers
+        tiers = plan.cascade.at_peak.tiers
         if tiers not in self._routings:
             self._routings[tiers] = route(plan.cascade, self._inputs.sample)
         return as_called(plan, self._routings[tiers])
@@ -264,7 +281,13 @@ def _performance_key(placed: PlacedCandidate) -> Hashable:
         deployments.append((column.member, replicas, placed.solution.flows_per_s[c], speed, neighbors))
 
     routers = (problem.router_replicas, problem.batch_wait_s)
-    return placed.cascade.tiers, routers, tuple(deployments), tuple(_slowdown_factors(placed))
+    return (
+        placed.cascade.tiers,
+        placed.cascade.borderline,
+        routers,
+        tuple(deployments),
+        tuple(_slowdown_factors(placed)),
+    )
 
 
 def _backlog_s(network: Network, load: QueryLoad) -> tuple[float, ...]:

@@ -29,7 +29,7 @@ def with_monitoring(plan: Plan, request: PlanRequest, plan_for: Planner) -> Plan
     if lacks_auditor and request.has_audits:
         with suppress(Infeasible):  # `coe check` then says why the plan is not monitored
             plan = _with_audit_tier(plan, request, plan_for)
-    return _in_shadow_mode(plan, request, plan_for) if request.is_shadow else plan
+    return _in_shadow_mode(plan, request, plan_for) if request.shadow_share else plan
 
 
 def _with_audit_tier(plan: Plan, request: PlanRequest, plan_for: Planner) -> Plan:
@@ -40,11 +40,13 @@ def _with_audit_tier(plan: Plan, request: PlanRequest, plan_for: Planner) -> Pla
 
 def _in_shadow_mode(plan: Plan, request: PlanRequest, plan_for: Planner) -> Plan:
     reference = request.workload.reference
-    cascade = plan.cascade.audited_by(reference).model_copy(update={"shadow_of": reference})
+    mode = {"shadow_of": reference, "live_share": round(1 - request.shadow_share, 12)}
+    cascade = plan.cascade.off_peak.audited_by(reference).model_copy(update=mode)
     try:
         shadow = plan_for(request.for_cascades(cascade))
     except Infeasible as error:
-        conflict = [f"`monitoring: shadow`, which sends every query to {reference}", *error.conflict]
+        queries = f"{100 * request.shadow_share:g}% of the queries" if cascade.live_share else "every query"
+        conflict = [f"`monitoring: shadow`, which sends {queries} to {reference}", *error.conflict]
         raise Infeasible(conflict, [*error.nearest, "`monitoring: audits`"]) from None
 
     costs = PlanCosts(**{field: getattr(plan, field) for field in PlanCosts.model_fields})

@@ -40,7 +40,7 @@ class PlanRequest(PlanningInputs):
         load: The load over time, whose peak is the workload's rate. None is a constant load.
         scaling: The autoscaling settings, or None for a fixed fleet.
         has_audits: Whether a cascade of one tier gets the reference model beside it, for audits.
-        is_shadow: Whether the reference model answers every query, while the cascade is only compared with it.
+        shadow_share: The share of the queries that the reference model answers, while the cascade is only compared.
         certify_without: Returns a cascade without some of its models, if one can be certified. If None, the plan says
             nothing about the loss of a voter.
         may_add_router_nodes: Whether to rent an unlisted instance type if the listed ones have no room for the routers.
@@ -67,7 +67,7 @@ class PlanRequest(PlanningInputs):
     load: LoadCurve | None = None
     scaling: Scaling | None = None
     has_audits: bool = False
-    is_shadow: bool = False
+    shadow_share: float = 0.0
     certify_without: Callable[[Cascade, Collection[str]], Cascade | None] | None = field(default=None, compare=False)
     may_add_router_nodes: bool = False
     extra_routers: Literal["if cheaper", "if needed", "never"] = "if cheaper"
@@ -130,6 +130,11 @@ class PlanRequest(PlanningInputs):
     def for_cascades(self, *cascades: Cascade) -> PlanRequest:
         """Return the request for the cheapest plan of other cascades."""
         return replace(self, cascades=cascades, budget=None, progress=None)
+
+    def with_one_threshold(self) -> PlanRequest:
+        """Return the request without the cascades of `at_peak`, or with their strict thresholds if it has no others."""
+        ordinary = tuple(cascade for cascade in self.cascades if cascade.borderline is None)
+        return replace(self, cascades=ordinary or tuple(cascade.off_peak for cascade in self.cascades))
 
     def for_single_models(self, *models: str) -> PlanRequest:
         """Return the request for any one of these models. Pins and limits on time or routers apply only to the plan."""

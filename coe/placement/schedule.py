@@ -22,7 +22,9 @@ from coe.placement.outages import with_outages
 from coe.placement.request import PlanRequest
 from coe.placement.saving_steps import saving_steps
 from coe.placement.sensitivity import cost_at_other_loads, sensitivities
+from coe.placement.simulator.month import price_month
 from coe.placement.solver.candidates import PlacedCandidate
+from coe.placement.solver.pins import without_replica_counts
 from coe.placement.solver.plan_builder import build_plan
 from coe.placement.spare_voters import covering_requests, survives_loss_of_covered_voters, with_covered_voters_pinned
 from coe.placement.standbys import with_standbys
@@ -98,7 +100,10 @@ def _covered_plan(request: PlanRequest, usd_per_hour: float) -> Plan | None:
 def _complete_plan(request: PlanRequest, best: PlacedCandidate, fleet: FleetResult) -> Plan:
     """Return the plan of a fleet: for the peak, and then for the month."""
     plan = _peak_plan(request, best, fleet)
-    plan = with_month(plan, with_covered_voters_pinned(request, plan))
+    if plan.cascade.borderline is None:
+        plan = with_month(plan, with_covered_voters_pinned(request.with_one_threshold(), plan))
+    else:
+        plan = _with_month_of_one_threshold(plan, request)
     if request.is_price_only:
         return plan
 
@@ -107,6 +112,25 @@ def _complete_plan(request: PlanRequest, best: PlacedCandidate, fleet: FleetResu
     is_reference = plan.cascade.members == (request.workload.reference,)
     profile = None if is_reference else answer_profile(plan.cascade, request.sample)
     return plan.model_copy(update={"scales": scales, "loads": loads, "answer_profile": profile})
+
+
+def _with_month_of_one_threshold(plan: Plan, request: PlanRequest) -> Plan:
+    """Price the month of a fixed fleet with two thresholds, beside the fixed and the autoscaled fleet with one."""
+    if request.load is None:
+        return plan
+
+    fixed = price_month(plan, request.load, None)
+    steady = replace(request.with_one_threshold(), pins=without_replica_counts(request.pins), has_reasons=False)
+    try:
+        month = with_month(peak_plan(steady), steady).month
+    except Infeasible:  # one threshold exceeds a quota, with or without autoscaling
+        month = with_month(plan, steady, is_baseline_only=True).month
+        assert month is not None
+        return plan.model_copy(update={"month": month.model_copy(update={"autoscaled": fixed})})
+
+    assert month is not None
+    priced = {"month": month.model_copy(update={"fixed": fixed}), "one_threshold_usd_per_month": month.fixed.usd}
+    return plan.model_copy(update=priced)
 
 
 def _peak_fleet(request: PlanRequest) -> tuple[PlanRequest, PlacedCandidate, FleetResult]:

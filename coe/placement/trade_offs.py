@@ -76,7 +76,7 @@ def _unsimulated(request: PlanRequest, plan: Plan) -> PlanRequest:
 def monthly_rent_usd(cascade: Cascade, request: PlanRequest) -> float | None:
     """Return the rent and fees of a cascade's cheapest plan without the user's pins, or None if it has no plan."""
     with suppress(Infeasible, InvalidInput):
-        cost = monthly(schedule(replace(request.for_cascades(cascade), pins=(), is_shadow=False).for_price_only()))
+        cost = monthly(schedule(replace(request.for_cascades(cascade), pins=(), shadow_share=0.0).for_price_only()))
         return cost.usd - (cost.mistakes_usd or 0.0)
     return None
 

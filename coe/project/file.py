@@ -25,6 +25,8 @@ from pydantic import (
     PlainValidator,
     TypeAdapter,
     ValidationError,
+    ValidatorFunctionWrapHandler,
+    WrapValidator,
     model_validator,
 )
 
@@ -48,7 +50,7 @@ from coe.project.traffic import Traffic
 from coe.project.written_keys import without_repeated_defaults
 from coe.types import BEST, Access, Audits, FrozenModel, LedgerLimits, Name, PositiveCount, Tracing
 from coe.types.answer_cache import AnswerCacheLimits
-from coe.types.base import ExtendedModel
+from coe.types.base import AcceptsPercent, ExtendedModel
 from coe.types.billing import BillingSettings
 from coe.types.clients import ModerationMap
 from coe.types.kubernetes import KubernetesSettings
@@ -182,6 +184,21 @@ def _scaling(value: object) -> object:
     if isinstance(value, bool):
         return {} if value else None
     return value
+
+
+class PartialShadow(FrozenModel):
+    """Shadow mode for a share of the queries."""
+
+    shadow: Annotated[float, Field(ge=0, le=1), AcceptsPercent]
+    """The share that gets the reference model's answers, such as `90%`. `0%` is the same as `audits`."""
+
+
+def _one_message(value: object, validate: ValidatorFunctionWrapHandler) -> object:
+    """Validate `monitoring`. A union would report a mistake once for each of its forms."""
+    try:
+        return validate(value)
+    except ValidationError:
+        raise ValueError("must be audits, shadow, null, or a share such as {shadow: 90%}") from None
 
 
 class AuditSettings(Audits):
@@ -403,9 +420,10 @@ class ProjectFile(FrozenModel):
     """Misclassification costs by true and predicted class, such as `{fraud: {none: 120 USD}}`; unlisted errors are
     free. The planner minimizes the total cost including them.
     """
-    monitoring: Literal["audits", "shadow"] | None = "audits"
+    monitoring: Annotated[Literal["audits", "shadow"] | PartialShadow | None, WrapValidator(_one_message)] = "audits"
     """`audits` rechecks a sample of answers to detect drift. `shadow` serves the reference model's answers, and reports
-    what the cascade would have changed and saved. `null` turns both off.
+    what the cascade would have changed and saved. `{shadow: 90%}` does so for that share of the item IDs, and the others
+    get the cascade's answers. `null` turns monitoring off.
     """
     routes: dict[str, dict[str, Any]] = Field(default_factory=dict)
     """Gateway routes, keyed by the model name that applications send."""
@@ -433,6 +451,13 @@ class ProjectFile(FrozenModel):
     def named_labels(self) -> tuple[str, ...]:
         """The labels that `multi_label` names; empty for all."""
         return tuple(self.multi_label) if isinstance(self.multi_label, tuple | dict) else ()
+
+    @property
+    def shadow_share(self) -> float:
+        """The share of the queries that are in shadow mode."""
+        if isinstance(self.monitoring, PartialShadow):
+            return self.monitoring.shadow
+        return float(self.monitoring == "shadow")
 
     @property
     def asks_for_audits(self) -> bool:

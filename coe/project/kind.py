@@ -111,6 +111,8 @@ class ReportOptions:
     """List the audited queries that the last tier answered differently."""
     has_details: bool = False
     """Print all sections, instead of one screen."""
+    query_id: str | None = None
+    """The item whose answer to explain, instead of the cost."""
 
 
 class ProjectKind(ABC):

@@ -11,6 +11,7 @@ from typing import Any
 import numpy as np
 from numpy.typing import NDArray
 
+from coe.cascade.explanation import explain_answer
 from coe.cascade.in_process import CascadeRun, Prediction
 from coe.errors import InvalidInput, Problem, Unavailable
 from coe.io.data.input_tensors import split_into_items
@@ -23,6 +24,7 @@ from coe.serving.http.handle_api import list_entries, parse_entries
 from coe.serving.http.truncation import reject_long_texts
 from coe.types import MISSING_VOTE, IntArray, Plan
 from coe.types.label_sets import label_sets, set_name
+from coe.types.records import Answer
 
 
 class LocalCascade:
@@ -40,13 +42,13 @@ class LocalCascade:
         self._features = features
         self._runners: dict[str, Checked] = {}
 
-    def predict(self, items: Any) -> NDArray[Any]:
-        """Return each item's class name, or None if all models abstain."""
+    def predict(self, items: Any, *, details: bool = False) -> NDArray[Any]:
+        """Return each item's class name, or None if all models abstain. With `details`, a dict that explains it."""
         rows = self._parse(items)
         batches = (np.stack(rows[start : start + BATCH_SIZE]) for start in range(0, len(rows), BATCH_SIZE))
 
         try:
-            return np.array([name for batch in batches for name in self._answer(batch)], dtype=object)
+            return np.array([name for batch in batches for name in self._answer(batch, details)], dtype=object)
         finally:
             self._close_deployments()
 
@@ -80,32 +82,41 @@ class LocalCascade:
             raise InvalidInput(Problem("items", f"must have the columns {', '.join(missing)}", ", ".join(columns)))
         return np.column_stack([frame[columns[name]].to_numpy() for name in self._features or columns])
 
-    def _answer(self, batch: Batch) -> NDArray[Any]:
+    def _answer(self, batch: Batch, details: bool) -> NDArray[Any]:
         """Answer a batch. As in the service, texts beyond the certified length go straight to the last tier."""
         max_length = certified_length(self.plan)
         if max_length is None or not skips_early_tiers(self.plan):
-            return self._run(batch)
+            return self._run(batch, details)
 
         is_long = np.array([len(text) > max_length for text in batch[:, 0]])
         answers = np.empty(len(batch), dtype=object)
         for rows, skips in ((is_long, True), (~is_long, False)):
             if rows.any():
-                answers[rows] = self._run(batch[rows], skips_to_last_tier=skips)
+                answers[rows] = self._run(batch[rows], details, skips_to_last_tier=skips)
         return answers
 
-    def _run(self, batch: Batch, *, skips_to_last_tier: bool = False) -> NDArray[Any]:
+    def _run(self, batch: Batch, details: bool, *, skips_to_last_tier: bool = False) -> NDArray[Any]:
         """Return each answer's name, or None if it is missing. A set is its JSON list, even if it has no class."""
         classes = self.plan.pool.classes
         sets = label_sets(classes)
         run = CascadeRun(self.plan.cascade, (len(batch), len(classes)), partial(self._ask, batch), sets)
-        answers = run.run_last_tier() if skips_to_last_tier else run.run().answer
+        routing = run.run_last_tier() if skips_to_last_tier else run.run()
+        answers = routing.answer
 
         if sets is None:
             names = [classes[answer] for answer in np.maximum(answers, 0)]
         else:
             indicators = sets.indicators(answers, run.answers, run.probs)
             names = [set_name(itertools.compress(sets.labels, row)) for row in indicators]
-        return np.where(answers >= 0, np.array(names, dtype=object), np.array(None))
+
+        results = np.where(answers >= 0, np.array(names, dtype=object), np.array(None))
+        if details:
+            results[:] = list(map(self._explained, results, run.records(routing)))
+        return results
+
+    def _explained(self, name: str | None, record: Answer) -> dict[str, Any]:
+        tiers = explain_answer(record, self.plan.cascade.off_peak, self.plan.pool.classes)
+        return {"answer": name, "tier": record.tier + 1, "tiers": [tier.as_json() for tier in tiers]}
 
     def _ask(self, batch: Batch, name: str, rows: IntArray) -> Prediction:
         reply = self._runner(name).ask(batch[rows])

@@ -107,6 +107,10 @@ class Promise(FrozenModel):
     """The accuracy guarantee."""
     differs: Annotated[Differs, BeforeValidator(_differs)] | None = None
     """Replaces `accuracy` for unlabeled data. `each_class` then uses the reference model's answers as labels."""
+    at_peak: Share | None = None
+    """A looser limit for `accuracy` or `differs` while the last tier is full, such as `15%`. Their own limit then holds
+    on average, and a fixed fleet can be smaller. Limits in `each_class` are loosened by the same factor.
+    """
     budget: Annotated[Budget, BeforeValidator(usd_per_period, json_schema_input_type=str | Budget)] | None = None
     """Plan the most accurate cascade for at most `2000 USD/month` or `0.05 USD per 1000 queries`.
     Limits in `accuracy`, `differs` and `each_class` also hold. `accuracy: {of: large}` only names the reference.
@@ -162,6 +166,18 @@ class Promise(FrozenModel):
         if self.differs is not None and "accuracy" in self.model_fields_set:
             raise ValueError(
                 "has both accuracy and differs; remove accuracy, because differs also bounds the accuracy loss"
+            )
+        return self
+
+    @model_validator(mode="after")
+    def _peak_limit_is_looser(self) -> Self:
+        limit = self.accuracy.max_loss if self.differs is None else self.differs.at_most
+        if self.at_peak is not None and (self.budget is not None or limit <= 0):
+            raise ValueError("at_peak cannot be combined with a budget or a required gain; remove at_peak")
+        if self.at_peak is not None and self.at_peak <= limit:
+            raise ValueError(
+                f"at_peak ({100 * self.at_peak:g}%) must be above the limit that holds on average ({100 * limit:g}%); "
+                f"write at_peak: {min(300 * limit, 50 + 50 * limit):.3g}%"
             )
         return self
 

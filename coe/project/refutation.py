@@ -59,8 +59,11 @@ def live_evidence(project: ProjectFolder, plan: Plan) -> LiveEvidence:
 
 def is_unguarded(file: ProjectFile, plan: Plan) -> bool:
     """Return whether only the certificate protects a plan's answers. Shadow mode and `tighten` need none."""
+    if plan.cascade.shadow_of is not None:
+        return plan.cascade.serves_clients
+
     audits = file.service.audits
-    return plan.cascade.shadow_of is None and not (audits is not None and audits.tighten)
+    return not (audits is not None and audits.tighten)
 
 
 def refuse_refuted(project: ProjectFolder, plan: Plan) -> None:

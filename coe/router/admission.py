@@ -154,6 +154,11 @@ def has_room(state: Admission, held: int, gives_way: bool) -> bool:
     return 2 * held < limit(state) or (not state.is_shedding and held < state.replicas * state.batch_size)
 
 
+def has_headroom(state: Admission, held: int, deferred: int) -> bool:
+    """Return whether the tier is at most half full, so that optional work does not make it reject queries."""
+    return not deferred and 2 * held <= limit(state)
+
+
 def set_limit(state: Admission, queries: float) -> None:
     """Change the limit. Until the queue stands, the replicas get full batches, so that they drain it if they can."""
     min_fill = MIN_BATCH_FILL if state.is_shedding else 1.0

@@ -156,6 +156,11 @@ class AuditSampler:
         """Decide at random whether to audit the next early answer."""
         return bool(self.rng.random() < self.audits.share)
 
+    def draw_borderline(self) -> bool:
+        """Decide at random whether the next borderline query counts as an early answer."""
+        borderline = self._plan.cascade.borderline
+        return borderline is not None and bool(self.rng.random() < borderline.credit)
+
     def affordable_fraction(self, now_s: float) -> float:
         """Return the factor on the audit probability that brings the spending back to the budget, for `tighten`."""
         # The second term keeps a single large call from lowering the probability abruptly.

@@ -17,6 +17,9 @@ has one. See `coe.router.outages`.
 **Overload.** A tier whose queue stands rejects its excess, and no other queries. Those that lacked a vote get their
 degraded answer instead. See `coe.router.admission`, and `coe.router.fair_queue` for requests with much work.
 
+**Peaks.** With `at_peak`, a borderline query escalates only if the last tier has room, or if there is no credit to
+answer it. See `coe.router.credit`.
+
 **Causes.** Every rejected, failed or degraded query is recorded with one cause. See `coe.router.diagnosis`.
 
 **Cold starts.** A query that reaches a tier whose models are scaled to zero is rejected, and has no fallback.
@@ -39,6 +42,7 @@ from coe.router.audits import AuditSampler
 from coe.router.circuit_breaker import earliest_retry_s
 from coe.router.cold_start import ColdStart
 from coe.router.context import RouterContext
+from coe.router.credit import Credit, answers_early
 from coe.router.diagnosis import Diagnosis
 from coe.router.outages import OutageDetector
 from coe.router.queries import (
@@ -55,6 +59,7 @@ from coe.router.queries import (
 from coe.router.sample_answers import SampleAnswers
 from coe.router.shadow import ShadowMode
 from coe.router.tier import TierQueue
+from coe.router.trail import votes_text
 from coe.types import ABSTAINED, MISSING_VOTE, Cascade, Placement
 from coe.types.causes import (
     CLIENT_GONE,
@@ -68,6 +73,7 @@ from coe.types.causes import (
 )
 from coe.types.records import Answer, BatchRun
 from coe.types.tables import Decision
+from coe.types.votes import ESCALATED, OVERRULED
 
 DEGRADED_RETRY_S = 1.0
 """The shortest time after which a client should retry a query whose degraded answer was withheld."""
@@ -99,6 +105,8 @@ class RouterCore:
             by_member.setdefault(placement.member, []).append(placement)
 
         self._context = context
+        self._cascade = cascade
+        self.credit = None if cascade.borderline is None else Credit(cascade.borderline.credit)
         self.outages = OutageDetector(cascade, context.outages)
         self.diagnosis = Diagnosis(cascade, context.latency_s)
         self.tiers = [TierQueue(number, cascade, by_member, context, self) for number in range(len(cascade.tiers))]
@@ -172,6 +180,8 @@ class RouterCore:
         ]
 
         self._measure(queries)
+        if self._shadow is not None:
+            self._shadow.assign_sides(queries)
         skipping = self._texts_for_last_tier(queries)
         entering = [query for query in queries if query not in skipping] if skipping else queries
         if rejected := self.tiers[0].offer(entering):
@@ -292,6 +302,8 @@ class RouterCore:
         answers.deciding_votes = deciding_votes
         answers.scales = self._context.scales
         answers.version = self._context.version
+        answers.cascade = self._cascade
+        answers.outages = self._context.outages
         if self._context.costs is not None:
             answers.spent = tuple(costs)
         return answers
@@ -306,7 +318,12 @@ class RouterCore:
     # --- Events of the tiers (`TierRouter`) ---------------------------------------------------------------------------
 
     def on_decision(
-        self, tier: int, queries: Sequence[Query], decision: Decision, votes: Sequence[Sequence[int]]
+        self,
+        tier: int,
+        queries: Sequence[Query],
+        decision: Decision,
+        votes: Sequence[Sequence[int]],
+        borderline: Collection[int],
     ) -> None:
         """Answer the queries that the tier accepted and escalate the others.
 
@@ -328,7 +345,7 @@ class RouterCore:
         if is_last_tier and self._context.withholds_degraded and True in degraded:
             accepted = (decision.accepted & (decision.settled | ~decision.degraded)).tolist()
 
-        escalated = []
+        escalated: list[Query] = []
         for row, label in enumerate(labels):
             query = queries[row]
             query_votes = votes[row]
@@ -345,10 +362,16 @@ class RouterCore:
                 without="" if query.outage is None else query.outage.label,
             )
 
-            if self._shadow is not None:
+            if row in borderline:
+                accepted[row] = self._answers_borderline(query, answer, len(escalated))
+            if not accepted[row] and not is_last_tier:
+                query.steps[-1].outcome = ESCALATED
+
+            if self._shadow is not None and query.is_shadowed:
                 accepted[row] = self._shadow.on_decision(query, answer, is_accepted=accepted[row])
 
             if accepted[row] and self.audits is not None and self.audits.withholds(query, answer):
+                query.steps[-1].outcome = OVERRULED
                 self._withhold(query, answer)
             elif accepted[row]:
                 self._finish(query, answer)
@@ -366,6 +389,15 @@ class RouterCore:
         if escalated:
             self._count_test_queries(tier + 1, escalated)
             self._escalate(tier, escalated)
+
+    def _answers_borderline(self, query: Query, answer: Answer, escalated: int) -> bool:
+        """Return whether a borderline query gets its tier's answer, given the queries that escalate before it."""
+        assert self.credit is not None
+        query.borderline_answer = answer
+        query.early_votes = query.deciding_votes
+
+        is_tightened = self.audits is not None and self.audits.is_withholding
+        return answers_early(self.credit, not is_tightened and not self.tiers[-1].has_headroom_after(escalated))
 
     def _withhold(self, query: Query, answer: Answer) -> None:
         """Leave a query to the last tier, for `tighten`. If that has no room, the early answer becomes a fallback."""
@@ -449,7 +481,7 @@ class RouterCore:
                 self.audits.on_result(query, answer)
             return
 
-        if self._shadow is not None:
+        if self._shadow is not None and query.is_shadowed:
             answer = self._shadow.client_answer(query)
         if answer is None:
             self._end_without_answer(query, "failed", Unanswered(query.query_id, self._cause_of_loss(query)))
@@ -471,7 +503,9 @@ class RouterCore:
             if cause.kind != QUEUE_FULL:  # Some wait is part of every plan.
                 answer = answer._replace(cause=LATE + cause.code)
 
-        self._context.record(answer)
+        answer = self._explained(query, answer)
+        is_uncompared = query.is_test and self._shadow is not None
+        self._context.record(answer._replace(side="test") if is_uncompared else answer)
         if self._context.listener is not None:
             self._context.listener.on_finish(query, answer)
         if not query.result.done():
@@ -484,6 +518,18 @@ class RouterCore:
         elif self.audits is not None:
             self.audits.sample(query, answer)
 
+    def _explained(self, query: Query, answer: Answer) -> Answer:
+        """Return an answer with the votes behind it, and with the marks of `at_peak` and of a live share."""
+        borderline = ""
+        if query.borderline_answer is not None:
+            is_answered = answer.status == "ok" and answer.tier == query.borderline_answer.tier
+            borderline = "answered" if is_answered else "escalated"
+
+        side = "" if self._shadow is None else self._shadow.side_of(query)
+        return Answer._make(
+            (*answer[:-3], votes_text(query.steps), borderline, side)
+        )  # `_replace` takes thrice as long
+
     def _cause_of_loss(self, query: Query) -> str:
         """Return a query's cause. If no vote failed, the last tier's output was of no use."""
         return (query.cause or Cause(MODEL_FAILED, self.tiers[-1].tier.members[0])).code
@@ -494,6 +540,7 @@ class RouterCore:
         failure = Answer(
             query.query_id, query.arrival_s, now_s, NO_TIER, MISSING_VOTE, 0.0, True, status, cause=error.cause
         )
+        failure = self._explained(query, failure)
 
         self._context.record(failure)
         if self._context.listener is not None:

@@ -11,6 +11,7 @@ import numpy as np
 
 from coe.router.queries import Batch, Query, Votes
 from coe.router.timeouts import Timeout
+from coe.router.trail import BatchVotes
 from coe.router.voting import TierRule
 from coe.types import MISSING_VOTE, BoolArray, IntArray, Probabilities
 from coe.types.causes import Cause
@@ -87,6 +88,8 @@ class PendingBatch:
         """A mask of the requested votes that will never come."""
         self.causes: dict[tuple[int, int], Cause] = {}
         """Why they will not, by row and column. A vote without an entry was still outstanding when it was due."""
+        self.votes = BatchVotes(self.answers, self.probs, self.failed, late={})
+        """What a query keeps of the batch, to explain its answer."""
         self.undecided = np.ones(len(queries), dtype=np.bool_)
         """A mask of the queries that have not left the tier."""
         self.undecided_count = len(queries)
@@ -146,7 +149,11 @@ class PendingBatch:
         self.is_split = True
 
     def add_votes(self, rows: IntArray, column: int, votes: Votes) -> None:
-        """Store one member's votes on `rows`. Votes on queries that have left the tier are ignored."""
+        """Store one member's votes on `rows`. Votes on queries that have left the tier decide nothing."""
+        if self.undecided_count < len(self.queries):
+            for row, answer in zip(rows.tolist(), votes.answers.tolist(), strict=True):
+                self.votes.late[row, column] = answer
+
         if self._has_ended or column not in self._members_pending:
             return
 

@@ -14,9 +14,10 @@ import numpy as np
 
 from coe.cascade.class_probabilities import calibrated_probabilities
 from coe.errors import InvalidInput
+from coe.router.trail import Step
 from coe.types import ABSTAINED, MISSING_VOTE, BoolArray, FloatArray, IntArray, Placement, Probabilities, Tokens
 from coe.types.batch_times import TimedBatch
-from coe.types.cascades import ProbabilityScale
+from coe.types.cascades import Cascade, ProbabilityScale
 from coe.types.causes import Cause
 from coe.types.outages import VoterOutage
 from coe.types.records import Answer
@@ -289,7 +290,7 @@ class Query:
     deciding_votes: VoteRow | None = None
     """The votes behind the latest tier's decision."""
     early_votes: VoteRow | None = None
-    """The votes behind `audited_answer` or `shadow_answer`, which have the labels of a large set."""
+    """The votes behind the audited, shadow or borderline answer, which have the labels of a large set."""
     shadow_answer: Answer | None = None
     """In shadow mode, the answer that the cascade would have given."""
     reference_vote: VoteRow | None = None
@@ -314,6 +315,12 @@ class Query:
     """Whether the latest tier might have accepted it with the missing vote."""
     is_test: bool = False
     """Whether it is one of `LoadTestItems`."""
+    steps: list[Step] = field(default_factory=list)
+    """The decision of each tier so far."""
+    borderline_answer: Answer | None = None
+    """If its score was between the two thresholds of `at_peak`, that tier's answer, whether or not it was given."""
+    is_shadowed: bool = False
+    """Whether it gets the reference model's answer, because of shadow mode."""
 
     @property
     def is_abandoned(self) -> bool:
@@ -342,6 +349,9 @@ class Answers(list["Answer | Unanswered"]):
     """The probability calibration of the plan that answered, one per tier."""
     version: str = ""
     """The short fingerprint of that plan."""
+    cascade: Cascade | None = None
+    outages: Sequence[VoterOutage] = ()
+    """Its cascade, and the reduced ones."""
 
     def probabilities(self) -> list[list[float] | None]:
         """Return each item's calibrated class probabilities, or None for an item that no tier answered as planned."""
@@ -352,7 +362,8 @@ class Answers(list["Answer | Unanswered"]):
             return None
 
         row = slice(votes.row, votes.row + 1)
-        calibrated = calibrated_probabilities(self.scales[answer.tier], votes.answers[row], votes.probs[row])
+        scale = ProbabilityScale(reference_voter=0) if answer.side == "reference" else self.scales[answer.tier]
+        calibrated = calibrated_probabilities(scale, votes.answers[row], votes.probs[row])
         probabilities: list[float] = calibrated[0].tolist()
         return probabilities
 

@@ -4,15 +4,30 @@ A query passes through the tiers until the cascade has decided it and the refere
 that the cascade would have given without that model, or against it, is recorded as an audit.
 
 If the reference model fails, the cascade's answer is a fallback like any other.
+
+With a live share, a hash of each query's ID decides whether it gets the cascade's answer instead. A larger share keeps
+the IDs of a smaller one. The other queries are a random sample, so their comparisons stand for all.
 """
 
 from __future__ import annotations
+
+import hashlib
+from collections.abc import Iterable
 
 from coe.router.context import RouterContext
 from coe.router.queries import Query, VoteRow
 from coe.router.recall_audits import RecallAudits
 from coe.types import MISSING_VOTE, Cascade
 from coe.types.records import Answer, Audit
+from coe.types.votes import OVERRULED
+
+_HASH_BYTES = 8
+
+
+def is_live(query_id: str, live_share: float) -> bool:
+    """Return whether the query with this ID gets the cascade's answer."""
+    digest = hashlib.blake2b(query_id.encode(errors="replace"), digest_size=_HASH_BYTES).digest()
+    return bool(int.from_bytes(digest) < live_share * 256**_HASH_BYTES)
 
 
 class ShadowMode:
@@ -25,12 +40,26 @@ class ShadowMode:
         self._reference = cascade.shadow_of
         self._tier = cascade.tier_of(self._reference)
         self._voter = cascade.voters(self._tier).index(self._reference)
+        self._live_share = cascade.live_share
+
+    def assign_sides(self, queries: Iterable[Query]) -> None:
+        """Decide for each new query whose answer it gets."""
+        for query in queries:
+            query.is_shadowed = not (self._live_share and is_live(query.query_id, self._live_share))
+
+    def side_of(self, query: Query) -> str:
+        """Return `Answer.side`."""
+        if not self._live_share:
+            return ""
+        return "reference" if query.is_shadowed else "cascade"
 
     def on_decision(self, query: Query, answer: Answer, *, is_accepted: bool) -> bool:
         """Note a tier's decision on a query, and return whether the query needs no further tier."""
         if is_accepted and query.shadow_answer is None:
             query.shadow_answer = answer
             query.early_votes = query.deciding_votes
+            if query.deciding_votes is not None and query.deciding_votes.voters != (self._reference,):
+                query.steps[-1].outcome = OVERRULED
 
         if answer.tier == self._tier:
             query.reference_vote = self._reference_vote(query)

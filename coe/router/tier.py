@@ -4,7 +4,7 @@ from __future__ import annotations
 
 import asyncio
 import math
-from collections.abc import Callable, Mapping, Sequence
+from collections.abc import Callable, Collection, Mapping, Sequence
 from contextvars import copy_context
 from dataclasses import replace
 from functools import partial
@@ -12,6 +12,7 @@ from typing import NamedTuple, Protocol
 
 import numpy as np
 
+from coe.cascade.decide import is_borderline
 from coe.cascade.evaluate import has_missing_vote
 from coe.cost.capacity import half
 from coe.router import admission
@@ -27,6 +28,7 @@ from coe.router.outages import OutageDetector, is_voter
 from coe.router.pending_batch import PendingBatch
 from coe.router.probes import Prober
 from coe.router.queries import Query, VoteRow
+from coe.router.trail import Step
 from coe.router.voting import TierRule
 from coe.router.work import WorkEstimate
 from coe.types import ABSTAINED, MISSING_VOTE, BoolArray, Cascade, IntArray, Placement, Probabilities
@@ -50,7 +52,12 @@ class TierRouter(Protocol):
     diagnosis: Diagnosis
 
     def on_decision(
-        self, tier: int, queries: Sequence[Query], decision: Decision, votes: Sequence[Sequence[int]]
+        self,
+        tier: int,
+        queries: Sequence[Query],
+        decision: Decision,
+        votes: Sequence[Sequence[int]],
+        borderline: Collection[int],
     ) -> None:
         """Answer or escalate queries that the tier has decided.
 
@@ -59,6 +66,7 @@ class TierRouter(Protocol):
             queries: The decided queries.
             decision: The decision, with one row per query.
             votes: For each query, each voter's class, `MISSING_VOTE` or `ABSTAINED`.
+            borderline: The rows that only the loose threshold of `at_peak` accepts.
         """
 
     def on_shed(self, tier: int, queries: Sequence[Query]) -> None:
@@ -194,7 +202,11 @@ class TierQueue:
     @property
     def has_headroom(self) -> bool:
         """Whether the tier is at most half full, so that optional work does not make it reject queries."""
-        return not self.intake.deferred and 2 * self.intake.held <= admission.limit(self.admission)
+        return self.has_headroom_after(0)
+
+    def has_headroom_after(self, arriving: int) -> bool:
+        """Return `has_headroom` as it will be once some more queries have joined."""
+        return admission.has_headroom(self.admission, self.intake.held + arriving, len(self.intake.deferred))
 
     def retry_in_s(self) -> float | None:
         """Return the time until the next probe to a member, or None if a member is healthy."""
@@ -602,10 +614,11 @@ class TierQueue:
             probs = probs[:, rule.columns]
 
         decision = rule.decide(answers, probs)
+        loose = None if rule.loose is None else rule.loose.decide(answers, probs)
 
         # Keep only the queries that outstanding votes cannot affect. (On a few rows, lists beat `any` and `all`.)
         if not is_final:
-            can_leave = decision.settled
+            can_leave = decision.settled if loose is None else decision.settled & loose.settled
             if self._later_tier_carries and self.tier.dispatch != "staged":
                 # A query that escalates takes all votes along, so it has to wait for them.
                 can_leave = can_leave & decision.accepted
@@ -617,6 +630,7 @@ class TierQueue:
                 rows = rows[can_leave]
                 answers = answers[can_leave]
                 decision = decision.rows(can_leave)
+                loose = None if loose is None else loose.rows(can_leave)
 
         # A vote that is merely outstanding does not degrade an answer; only a failed one does.
         if True in decision.degraded.tolist():
@@ -630,11 +644,14 @@ class TierQueue:
             self._store_carried_votes(batch, rows)
 
         queries = []
-        for row in rows.tolist():
+        for row, score in zip(rows.tolist(), decision.score.tolist(), strict=True):
             query = batch.queries[row]
             query.deciding_votes = VoteRow(batch.answers, batch.probs, row, self._voters)
+            query.steps.append(Step(self.number, batch.votes, row, rule.own_columns, score))
             queries.append(query)
-        self._router.on_decision(self.number, queries, decision, answers.tolist())
+
+        borderline = () if loose is None else np.flatnonzero(is_borderline(decision, loose)).tolist()
+        self._router.on_decision(self.number, queries, decision, answers.tolist(), borderline)
 
     def _note_causes(self, batch: PendingBatch, rows: IntArray) -> None:
         """Give each query with a failed vote the cause of that failure."""

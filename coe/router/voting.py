@@ -31,6 +31,7 @@ class TierRule:
         columns: The columns that the rule reads, or None for all.
         voters: Their models.
         own_columns: Those of the tier's own members.
+        loose: The same rule with the loose threshold of `at_peak`, if the tier has one.
     """
 
     def __init__(
@@ -56,6 +57,9 @@ class TierRule:
             self._tier = reduced.tiers[reduced_number]
             self.voters = reduced.voters(reduced_number)
             self.columns = [served.voters(number).index(voter) for voter in self.voters]
+
+        has_two_thresholds = served.borderline is not None and number == len(served.tiers) - 2 and outage is None
+        self.loose = TierRule(served.at_peak, number, class_names) if has_two_thresholds else None
 
     @property
     def min_votes(self) -> int:

@@ -103,6 +103,14 @@ class Tier(FrozenModel):
             return self.threshold
         return float("-inf") if self.quorum is None else float(self.quorum)
 
+    def with_bar(self, bar: float) -> Tier:
+        """Return the tier with another threshold, or with another quorum if it has no threshold.
+
+        Args:
+            bar: The minimum score needed to answer.
+        """
+        return self.model_copy(update={"quorum": round(bar)} if self.threshold is None else {"threshold": bar})
+
     @model_validator(mode="after")
     def _is_a_real_gate(self) -> Self:
         refuse_repeats(list(self.members), "members", "calling a model twice gives the same answer")
@@ -513,6 +521,26 @@ def cost_in_words(value: float, unit: str) -> str:
     return f"${value:,.{decimals}f}"
 
 
+class Borderline(FrozenModel):
+    """A second, looser threshold for the tier before the last. Queries between the two are *borderline*.
+
+    Attributes:
+        bar: The loose threshold or quorum.
+        credit: The largest share of the borderline queries that this tier answers, since the router's start.
+        peak_epsilon: The certified limit for times in which it answers all of them.
+        peak_upper_bound: The upper confidence bound for those times.
+        share: The share of the certification rows that is borderline.
+        accuracy: The accuracy on those rows if the whole credit is used.
+    """
+
+    bar: float
+    credit: Fraction
+    peak_epsilon: OpenFraction
+    peak_upper_bound: float
+    share: Fraction
+    accuracy: Fraction
+
+
 class Cascade(ExtendedModel):
     """A sequence of tiers, from cheapest to most expensive.
 
@@ -529,13 +557,16 @@ class Cascade(ExtendedModel):
         has_audit_tier: Whether the last tier is the reference model, added only to audit the tier before it, which
             always answers.
         shadow_of: In shadow mode, the model whose answers clients get in place of the cascade's.
+        live_share: In shadow mode, the share of the queries that gets the cascade's answer nevertheless.
+        borderline: With `at_peak`, the threshold that applies while the last tier has no room. The certificate's limit
+            then holds on average.
 
     >>> first = coe.Tier(members=("first", "second"), quorum=2)
     >>> coe.Cascade(tiers=(first, coe.Tier(members=("large",)))).in_words
     'first + second, then large'
     """
 
-    added: ClassVar[tuple[str, ...]] = ("has_audit_tier", "shadow_of")
+    added: ClassVar[tuple[str, ...]] = ("has_audit_tier", "shadow_of", "live_share", "borderline")
     kind: Literal["cascade"] = "cascade"
     version: Literal[1] = 1
     tiers: Annotated[tuple[Tier, ...], Field(min_length=1)]
@@ -546,6 +577,8 @@ class Cascade(ExtendedModel):
     chosen_on: tuple[ItemHashes, ...] = ()
     has_audit_tier: bool = False
     shadow_of: Name | None = None
+    live_share: Fraction = 0.0
+    borderline: Borderline | None = None
 
     @model_validator(mode="after")
     def _only_the_last_tier_always_answers(self) -> Self:
@@ -553,6 +586,10 @@ class Cascade(ExtendedModel):
             raise ValueError("has_audit_tier: the last tier must follow one that always answers")
         if self.shadow_of not in (None, *self.members):
             raise ValueError(f"shadow_of: '{self.shadow_of}' is not in any tier")
+        if self.live_share and self.shadow_of is None:
+            raise ValueError("live_share: needs shadow_of")
+        if self.borderline is not None and (len(self.tiers) == 1 or self.has_audit_tier or self.shadow_of):
+            raise ValueError("borderline: needs a tier that escalates to the last one, and no shadow mode")
 
         for i, tier in enumerate(self.unmonitored.tiers[:-1]):
             if tier.always_answers:
@@ -585,7 +622,45 @@ class Cascade(ExtendedModel):
             return self
 
         tiers = self.tiers[:-1] if self.has_audit_tier else self.tiers
-        return self.model_copy(update={"tiers": tiers, "has_audit_tier": False, "shadow_of": None})
+        return self.model_copy(update={"tiers": tiers, "has_audit_tier": False, "shadow_of": None, "live_share": 0.0})
+
+    @property
+    def without_shadow(self) -> Cascade:
+        """The cascade as it answers the queries that are not in shadow mode."""
+        return self.model_copy(update={"shadow_of": None, "live_share": 0.0})
+
+    @property
+    def serves_clients(self) -> bool:
+        """Whether any client gets the cascade's own answers, which none does in complete shadow mode."""
+        return self.shadow_of is None or self.live_share > 0
+
+    @property
+    def off_peak(self) -> Cascade:
+        """The cascade in which every borderline query escalates. The certificate covers it too."""
+        return self.with_borderline(None)
+
+    @property
+    def at_peak(self) -> Cascade:
+        """The cascade in which no borderline query escalates. It has no certificate of its own."""
+        if self.borderline is None:
+            return self
+
+        *earlier, gate, last = self.tiers
+        tiers = (*earlier, gate.with_bar(self.borderline.bar), last)
+        return self.model_copy(update={"tiers": tiers, "borderline": None, "certificate": None})
+
+    def with_borderline(self, borderline: Borderline | None) -> Cascade:
+        """Return the cascade with a second threshold, or without one.
+
+        Args:
+            borderline: The threshold and its credit, which must have been certified together with the cascade.
+        """
+        cascade = self.model_copy(update={"borderline": borderline})
+        if self.certificate is None or borderline == self.borderline:
+            return cascade
+
+        certificate = self.certificate.model_copy(update={"cascade_fingerprint": cascade.tiers_fingerprint()})
+        return cascade.model_copy(update={"certificate": certificate})
 
     def audited_by(self, reference: str) -> Cascade:
         """Return the cascade with a model as its audit tier, or unchanged if it has that model already.
@@ -666,7 +741,7 @@ class Cascade(ExtendedModel):
         A tier's `dispatch` is included only if a later tier carries it, because staged and parallel tiers otherwise
         route identically.
         """
-        content = self.model_dump(mode="json", include={"tiers", "top_k", "temperatures"})
+        content = self.model_dump(mode="json", include={"tiers", "top_k", "temperatures", "borderline"})
         for number, tier in enumerate(content["tiers"]):
             if not self.is_carried(number):
                 del tier["dispatch"]

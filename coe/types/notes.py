@@ -130,6 +130,7 @@ TipCode = Literal[
     "cheaper_option",
     "cheaper_instance_types",
     "autoscaling",
+    "at_peak",
     "float16",
     "more_rows",
     "simpler_cascade",

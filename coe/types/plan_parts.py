@@ -448,6 +448,7 @@ class PlanFields(ExtendedModel, FileWithOffers):
         "observations",
         "outages",
         "answer_profile",
+        "one_threshold_usd_per_month",
     )
     kind: Literal["plan"] = "plan"
     version: Literal[1, 2] = 1
@@ -477,6 +478,7 @@ class PlanFields(ExtendedModel, FileWithOffers):
     saving_steps: tuple[SavingStep, ...] = ()
     month: Month | None = None
     audit_tier_usd_per_month: NotNegative = 0.0
+    one_threshold_usd_per_month: NotNegative | None = None
     after_shadow: PlanCosts | None = None
     python_path: str = ""
     rejected: tuple[str, ...] = ()

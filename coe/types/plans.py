@@ -63,6 +63,7 @@ class Plan(PlanFields):
         month: The monthly costs under the project's load, with and without autoscaling. None for a constant load on a
             fixed fleet. All other costs of the plan are those at the peak load.
         audit_tier_usd_per_month: The part of the monthly cost that is due to the cascade's audit tier.
+        one_threshold_usd_per_month: With `at_peak`, the cost of a fixed fleet without it. None if there is none.
         after_shadow: In shadow mode, the costs of the plan that will follow it.
         python_path: The folder of the pool file, which must be importable where the models run.
         rejected: The cheapest alternatives that were not chosen, with reasons.
@@ -354,6 +355,7 @@ def certificate_lines(plan: Plan) -> list[str]:
     return [
         f"  {promised}, with {1 - certificate.delta:.0%} confidence; {certificate.losses} {lost}{gains} in "
         f"{certificate.items} rows{certificate.in_groups} give {bound}",
+        *_borderline_lines(plan),
         *(
             f"  stratum {' or '.join(map(repr, each.classes[:2]))}{' or others' if len(each.classes) > 2 else ''} "
             f"(prevalence {each.share:.3g}): {each.losses} losses, {each.gains} gains in {each.items} rows, at most "
@@ -365,6 +367,18 @@ def certificate_lines(plan: Plan) -> list[str]:
             f"gains in {each.items} rows give an upper bound of {each.upper_bound or 0:.2%}"
             for each in certificate.classes
         ),
+    ]
+
+
+def _borderline_lines(plan: Plan) -> list[str]:
+    borderline = plan.cascade.borderline
+    if borderline is None:
+        return []
+    return [
+        f"  at a peak: at most {borderline.peak_epsilon:.2%}, with an upper bound of {borderline.peak_upper_bound:.2%}; "
+        f"tier {len(plan.cascade.tiers) - 1} then answers {plan.cascade.at_peak.tiers[-2].condition_with_threshold}",
+        f"  credit: {borderline.share:.1%} of the queries are borderline; up to {borderline.credit:.1%} of those may be "
+        "answered early",
     ]
 
 

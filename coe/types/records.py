@@ -61,6 +61,13 @@ class Answer(NamedTuple):
     without: the voters that were down, separated by commas, if a reduced cascade answered.
 
     cause: why the query got no answer, or a degraded or late one; see `coe.types.causes`.
+
+    votes: each model's vote in each tier that the query reached; see `coe.types.votes`. Empty if they were not recorded.
+
+    borderline: answered · escalated, if its score was between the two thresholds of `at_peak`.
+
+    side: cascade · reference, whose answer the client got, if only a share of the queries is in shadow mode. In any
+    shadow mode, a ledger has `test` for test traffic, which is not compared.
     """
 
     query_id: str
@@ -75,6 +82,9 @@ class Answer(NamedTuple):
     voted: int = 0
     without: str = ""
     cause: str = ""
+    votes: str = ""
+    borderline: str = ""
+    side: str = ""
 
 
 class Auditing(NamedTuple):

@@ -139,6 +139,8 @@ class HourSums:
     """The clients' highest load in a few seconds, beyond chance (`coe.router.bursts`). None if it was not recorded."""
     causes: dict[str, int] = field(default_factory=dict)
     """The queries with each `Answer.cause`."""
+    decisions: dict[str, int] = field(default_factory=dict)
+    """The counts of `coe.types.decisions`."""
 
     @property
     def client_requests(self) -> int:
@@ -169,6 +171,7 @@ class HourSums:
         add_counts(self.faultless, other.faultless)
         add_counts(self.without, other.without)
         add_counts(self.causes, other.causes)
+        add_counts(self.decisions, other.decisions)
         add_counts(self.latency, other.latency)
         add_counts(self.teams, other.teams)
         add_work(self.work, other.work)

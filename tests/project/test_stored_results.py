@@ -58,7 +58,7 @@ def test_every_change_of_a_request_changes_its_fingerprint():
         replace(request, load=LoadCurve.daily(11, 30)),
         replace(request, scaling=Scaling()),
         replace(request, scaling=Scaling(min_replicas=Scaling().min_replicas)),
-        replace(request, is_shadow=True),
+        replace(request, shadow_share=1.0),
     ]
 
     assert len(set(map(fingerprint_of, variants))) == len(variants)

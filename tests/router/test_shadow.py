@@ -8,14 +8,17 @@ import pytest
 
 from coe.cascade.audit_forecast import disagreement_bound
 from coe.cascade.evaluate import route
+from coe.ledger.report.sums.audits import audited, audited_by_hour
+from coe.ledger.summing import Tally
 from coe.placement.simulator.virtual_clock import run_virtually
 from coe.router.context import RouterContext
 from coe.router.core import RouterCore
 from coe.router.queries import MemberReply, Unanswered
+from coe.router.shadow import is_live
 from coe.serving.http.protocol import answer_headers
 from coe.types import Cascade, Placement, Tier
 from coe.types.cascades import ProbabilityScale
-from coe.types.records import Audit
+from coe.types.records import Audit, Auditing
 from tests.support import factories
 
 TABLE = factories.table(n=150, classes=3)
@@ -88,3 +91,52 @@ def test_without_the_reference_answers_are_flagged_or_withheld() -> None:
 def test_audits_of_a_pooled_tier_use_only_its_own_model() -> None:
     pooled, plain = (disagreement_bound(Cascade(tiers=TIERS[name]), TABLE, 0.05) for name in ("pooled", "last"))
     assert pooled == plain
+
+
+# --- A live share ---
+
+
+def with_live_share(position: str, live_share: float) -> Cascade:
+    return in_shadow_mode(position).model_copy(update={"live_share": live_share})
+
+
+@pytest.mark.parametrize("position", TIERS)
+def test_each_side_of_a_live_share_gets_its_own_answers(position: str) -> None:
+    cascade = with_live_share(position, 0.4)
+    answers, audits = run_virtually(serve(cascade))
+
+    on_live_side = np.array([answer.side == "cascade" for answer in answers])
+    expected = np.where(on_live_side, route(cascade.unmonitored, TABLE).answer, TABLE.answers[:, 3])
+    assert [answer.answer for answer in answers] == expected.tolist()
+    assert 0.3 < on_live_side.mean() < 0.5
+    assert answer_headers(answers)["x-coe-side"] == "cascade,reference"
+
+    assert not any(on_live_side[int(audit.query_id)] for audit in audits)
+    changed = (route(cascade.unmonitored, TABLE).answer != TABLE.answers[:, 3]) & ~on_live_side
+    assert sum(audit.outcome == "differs" for audit in audits) == changed.sum()
+
+
+def test_an_id_stays_live_as_the_share_grows() -> None:
+    ids = [f"order-{number}" for number in range(20_000)]
+    tenth, half = ({name for name in ids if is_live(name, share)} for share in (0.1, 0.5))
+    assert tenth < half
+    assert (len(tenth), len(half)) == pytest.approx((2000, 10_000), abs=200)
+
+
+def test_the_reference_is_planned_for_the_shadow_and_the_live_escalations() -> None:
+    table = factories.table(n=4000, classes=3)
+    escalated = (route(in_shadow_mode("last").unmonitored, table).tier == 1).mean()
+    reach = (route(with_live_share("last", 0.7), table).tier == 1).mean()
+    assert reach == pytest.approx(0.3 + 0.7 * escalated, abs=0.01)
+
+
+def test_audits_count_only_the_queries_that_were_compared() -> None:
+    cascade = with_live_share("last", 0.5)
+    answers, audits = run_virtually(serve(cascade))
+    records = [Auditing(0.0, 1.0, 1.0, 0.05, 0.1), *answers, *audits]
+    shadowed = sum(answer.side == "reference" for answer in answers)
+
+    tally = Tally()
+    tally.add(records)
+    for figures in (audited(cascade, records, 0.0), audited_by_hour(cascade, tally.hours, 0.0)):
+        assert figures.rate == pytest.approx(figures.differing / shadowed)

@@ -39,7 +39,7 @@ def settled() -> list[Record]:
         queries = [Query(str(n), np.zeros((2, 2)), 0.0, 0.0, loop.create_future()) for n in range(len(ROWS))]
         answers = np.array([row[0] for row in ROWS])
         yes, no = np.ones(len(ROWS), dtype=np.bool_), np.zeros(len(ROWS), dtype=np.bool_)
-        core.on_decision(1, queries, Decision(answers, yes, np.ones(len(ROWS)), no, yes), ROWS)
+        core.on_decision(1, queries, Decision(answers, yes, np.ones(len(ROWS)), no, yes), ROWS, ())
 
     asyncio.run(run())
     return records

@@ -114,7 +114,11 @@ class Gateway(ProjectKind):
         from coe.gateway.project.bills import in_words
 
         refuse_options(
-            bench=options.benched, all=options.all_plans, labels=options.labels, differing=options.lists_differing
+            bench=options.benched,
+            all=options.all_plans,
+            labels=options.labels,
+            differing=options.lists_differing,
+            query=options.query_id,
         )
         bill = self.cost_report()
         if options.html is not None:

@@ -36,13 +36,14 @@ class Reach(NamedTuple):
 
 
 def measure_reach(plan: Plan, totals: Totals, min_queries: int = MIN_QUERIES) -> Reach | None:
-    """Return the reach of a plan's tiers; None if there were too few queries, or faults or shadow mode decided it.
+    """Return the reach of a plan's tiers; None if there were too few queries, or more than the queries decided it.
 
     It follows from the calls of the early tiers, because the answers omit the escalations that a full tier rejected.
     Test traffic is subtracted.
     """
     tiers = plan.cascade.unmonitored.tiers
-    if len(tiers) == 1 or plan.cascade.shadow_of is not None or totals.client_requests < min_queries:
+    is_rerouted = plan.cascade.shadow_of is not None or plan.cascade.borderline is not None
+    if len(tiers) == 1 or is_rerouted or totals.client_requests < min_queries:
         return None
     if totals.without.total() > _MAX_MISSING_VOTES * totals.requests:
         return None

@@ -7,6 +7,7 @@ from collections.abc import Iterable, Sequence
 from coe.cost.money import side_by_side
 from coe.cost.savings import saving_breakdown
 from coe.errors import Command, InvalidInput, Problem
+from coe.ledger.report.decisions import decision_sentences, decisions_of, dissent_sentences
 from coe.ledger.report.findings.against_plan import best_single, metered_costs, planned_and_metered, tier_rows
 from coe.ledger.report.findings.headline import verdict
 from coe.ledger.report.findings.latency import bucketed_latency, exact_latency, running_latency
@@ -185,6 +186,9 @@ def _assemble(
     if (transfer := served_transfer(plan, usage)) is not None and usage.answers:
         sentences = (*sentences, describe_transfer(plan, transfer))
 
+    decisions = decisions_of(plan, usage.totals.decisions)
+    sentences = (*sentences, *decision_sentences(plan, decisions))
+
     # The ledger has only the alert's latest state, which may be from after the report's period.
     shift = usage.facts.shift
     if shift is not None and (shift.since_s or 0.0) > usage.window.end_s + MAX_STATUS_LAG_S:
@@ -194,6 +198,7 @@ def _assemble(
 
     notes = list(report_notes(comparison, usage, bill, served, latency))
     notes += cleared_shift_notes(shift, usage.window)
+    notes += dissent_sentences(decisions)
     if quality.audits is None and needs_monitoring(plan):
         notes.append(f"{not_monitored(plan)} To detect drift, set `monitoring: audits` in coe.yaml.")
 
@@ -230,6 +235,7 @@ def _assemble(
         mismatch=quality.mismatch,
         audits=quality.audits,
         shift=shift,
+        decisions=decisions,
         classes=quality.classes,
         latency=latency,
         # Deviations from the plan

@@ -183,6 +183,8 @@ def escalated_figure(cascade: Cascade, reach: Sequence[float], evidence: Evidenc
 
     share = reach[tier]
     detail = f"of the queries reach {' + '.join(cascade.unmonitored.tiers[tier].members)}"
+    if cascade.borderline is not None and evidence == HELD_OUT:
+        detail += f" at the peak, and {share + cascade.borderline.share:.0%} if it has room"
     return SummaryFigure(name="escalated", value=share, text=f"{share:.0%}", detail=detail, **evidence._asdict())
 
 
@@ -224,6 +226,10 @@ def _held_out_accuracy(plan: Plan) -> SummaryFigure | None:
     is_weighted = certificate is not None and certificate.strata
     evidence = Evidence("measured", "on held-out rows, weighted by `prevalence`") if is_weighted else HELD_OUT
 
+    if (borderline := plan.cascade.borderline) is not None:
+        return accuracy_figure(
+            plan, borderline.accuracy, None, Evidence("measured", f"{evidence.basis}, at full credit")
+        )
     if plan.workload.is_label_free and certificate is not None:
         return accuracy_figure(plan, 1 - certificate.loss_rate, None, evidence)
     if compared is not None and compared.accuracy is not None:
@@ -250,6 +256,11 @@ def guarantee_text(plan: Plan, group: str = "") -> str:
 
     confidence = 100 * (1 - certificate.delta)
     bound = _certified_bound(certificate, is_label_free=plan.workload.is_label_free)
+    if (borderline := plan.cascade.borderline) is not None:
+        peak = (
+            f"{100 * borderline.peak_epsilon:.3g}%" if plan.workload.is_label_free else points(borderline.peak_epsilon)
+        )
+        bound += f" on average since a router's start, and {peak} at a peak"
     text = f"Certified: {bound}, with {confidence:.4g}% confidence, based on {certificate.evidence(group)}."
     if certificate.classes:
         text += f" Also certified: {certificate.recall_limits}."
@@ -288,6 +299,8 @@ def summary_tiers(plan: Plan, reach: Sequence[float]) -> tuple[SummaryTier, ...]
 
 def _monitoring_role(cascade: Cascade, tier: Tier) -> str:
     """Return when a tier answers, if shadow mode or audits override its own condition."""
+    if cascade.live_share and cascade.shadow_of not in tier.members:
+        return f"{tier.condition}, for {100 * cascade.live_share:.3g}% of the IDs"
     if cascade.shadow_of is not None:
         return "always" if cascade.shadow_of in tier.members else "never (shadow mode)"
     return "only audits" if cascade.has_audit_tier and tier == cascade.tiers[-1] else ""

@@ -12,6 +12,7 @@ from pydantic import Field
 
 from coe.cost.money import Monthly
 from coe.cost.savings import SavingBreakdown
+from coe.ledger.report.decisions import Decisions
 from coe.ledger.report.summary import Summary
 from coe.ledger.report.sums.audits import Audited
 from coe.types import Claim, CostLine, Count, Day, Fraction, FrozenModel, Name, NotNegative, OpenFraction, Positive
@@ -511,6 +512,7 @@ class Report(ExtendedModel):
         "summary",
         "warnings",
         "shortfall",
+        "decisions",
     )
     kind: Literal["report"] = "report"
     version: Literal[1] = 1
@@ -582,6 +584,9 @@ class Report(ExtendedModel):
 
     shift: ShiftStatus | None = None
     """The latest state of the shift alert; None if the service has none. It affects no entry of `promises`."""
+
+    decisions: Decisions | None = None
+    """The voters' dissent, the use of the credit of `at_peak`, and the sides of a live share; None without any."""
 
     summary: Summary | None = None
     """The key figures; None if a stored report lacks them."""

@@ -27,11 +27,11 @@ from dataclasses import dataclass, field
 import numpy as np
 
 from coe.cost.capacity import MAX_BATCH_WORK
-from coe.placement.simulator.compiled_intake import end_batch, new_intakes, receive, release
+from coe.placement.simulator.compiled_intake import ESCALATED, Intakes, end_batch, new_intakes, receive, release, stays
 from coe.placement.simulator.network import Network, QueryLoad
 from coe.placement.simulator.shared_gpus import NO_GPU
 from coe.router.capacity import MIN_LONE_ARRIVALS
-from coe.types import FloatArray, IntArray
+from coe.types import BoolArray, FloatArray, IntArray
 from coe.utils.compiled import compiled, inner
 
 _NONE = -1
@@ -80,6 +80,7 @@ class EngineTotals:
 
     done_s: (queries,).  entered, waited_s: (tiers,), of queries that arrived since the start of counting.  calls, items, busy_s:
     (placements,), of calls asked since then;  replica_wait_s, service_s, link_s: the same, summed over items.
+    is_escalated_borderline: (queries,), whether a borderline query went on to the last tier.
     """
 
     done_s: FloatArray
@@ -91,6 +92,7 @@ class EngineTotals:
     replica_wait_s: FloatArray
     service_s: FloatArray
     link_s: FloatArray
+    is_escalated_borderline: BoolArray
 
 
 def run(network: Network, load: QueryLoad, jitter: FloatArray) -> Outcome:
@@ -101,7 +103,7 @@ def run(network: Network, load: QueryLoad, jitter: FloatArray) -> Outcome:
     log = np.empty((most_calls, 3), dtype=np.int64)
     times = np.empty((most_calls, 3))
     done_s, by_tier, by_placement = _results(network, load)
-    intakes = new_intakes(network.admissions, network.routers, len(load.arrival_s))
+    intakes = _intakes(network, load)
     count = _simulate(
         *_arguments(network, load, jitter),
         intakes,
@@ -124,7 +126,7 @@ def run_totals(network: Network, load: QueryLoad, jitter: FloatArray, since_s: f
     """The end of every query, and sums of the events from `since_s` on."""
     none, no_log = np.empty((0, 0)), np.empty((0, 0), dtype=np.int64)
     done_s, by_tier, by_placement = _results(network, load)
-    intakes = new_intakes(network.admissions, network.routers, len(load.arrival_s))
+    intakes = _intakes(network, load)
     _simulate(
         *_arguments(network, load, jitter),
         intakes,
@@ -139,7 +141,30 @@ def run_totals(network: Network, load: QueryLoad, jitter: FloatArray, since_s: f
         False,
     )
     calls, items = (by_placement[:, i].astype(np.int64) for i in range(2))
-    return EngineTotals(done_s, by_tier[:, 0].astype(np.int64), by_tier[:, 1], calls, items, *by_placement[:, 2:].T)
+    busy_s, replica_wait_s, service_s, link_s = by_placement[:, 2:].T
+    return EngineTotals(
+        done_s,
+        by_tier[:, 0].astype(np.int64),
+        by_tier[:, 1],
+        calls,
+        items,
+        busy_s,
+        replica_wait_s,
+        service_s,
+        link_s,
+        _escalated_borderline(intakes, len(done_s)),
+    )
+
+
+def _intakes(network: Network, load: QueryLoad) -> Intakes | None:
+    if load.is_borderline is None:
+        return new_intakes(network.admissions, network.routers, np.zeros(len(load.item), dtype=np.bool_), 0.0)
+    return new_intakes(network.admissions, network.routers, load.is_borderline[load.item], load.credit)
+
+
+def _escalated_borderline(intakes: Intakes | None, queries: int) -> BoolArray:
+    """Return whether each query went on to the last tier, although its routing ends before that."""
+    return np.zeros(queries, dtype=np.bool_) if intakes is None else np.asarray(intakes.borderline == ESCALATED)
 
 
 def _results(network: Network, load: QueryLoad) -> tuple[FloatArray, FloatArray, FloatArray]:
@@ -422,7 +447,8 @@ def _simulate(  # type: ignore[no-untyped-def]
             has_escalated = False
             for j in range(batch_count[slot]):
                 q = batch_of[slot, j]
-                if end_tier[item[q]] == lane_tier[u]:
+                is_last_tier = lane_tier[u] == tiers - 1
+                if is_last_tier or (end_tier[item[q]] == lane_tier[u] and stays(intakes, u, np.int64(q))):
                     done_s[q] = now
                 else:
                     joined_s[q] = now

@@ -16,11 +16,16 @@ from numpy.typing import NDArray
 from coe.router import admission
 from coe.router.admission import Admission
 from coe.router.capacity import TierCapacity
-from coe.types import FloatArray, IntArray, Plan
+from coe.router.credit import Credit, answers_early
+from coe.types import BoolArray, FloatArray, IntArray, Plan
 from coe.utils.compiled import inner
 
 _GATE = np.dtype([*get_type_hints(Admission).items(), ("held", int), ("deferred", int)], align=True)
+_CREDIT = np.dtype([*get_type_hints(Credit).items()], align=True)
 
+NOT_BORDERLINE, ESCALATED, ANSWERED = range(3)
+
+inner(answers_early)
 for _, _function in inspect.getmembers(admission, inspect.isfunction):
     if _function.__module__ == admission.__name__:
         inner(_function)
@@ -35,6 +40,8 @@ class Intakes(NamedTuple):
         deferred_s: Shape (queries,), as in `Query`.
         deferred_at_s: The start of its latest deferral.
         rejected_s: The time of each query's rejection, or NaN.
+        credits: Shape (lanes,). Records with the fields of `Credit`.
+        borderline: Shape (queries,). `NOT_BORDERLINE`, or what has become of a borderline query.
     """
 
     gates: NDArray[Any]
@@ -42,6 +49,8 @@ class Intakes(NamedTuple):
     deferred_s: FloatArray
     deferred_at_s: FloatArray
     rejected_s: FloatArray
+    credits: NDArray[Any]
+    borderline: NDArray[np.int8]
 
 
 def initial_admissions(plan: Plan) -> tuple[Admission, ...]:
@@ -67,11 +76,14 @@ def initial_admissions(plan: Plan) -> tuple[Admission, ...]:
     return tuple(states)
 
 
-def new_intakes(admissions: Sequence[Admission], routers: int, queries: int) -> Intakes | None:
+def new_intakes(
+    admissions: Sequence[Admission], routers: int, is_borderline: BoolArray, credit: float
+) -> Intakes | None:
     """Allocate the state of a run. Without admission it is None, for which Numba compiles none of this code."""
     if not admissions:
         return None
 
+    queries = len(is_borderline)
     gates = np.array([(*astuple(state), 0, 0) for state in admissions] * routers, dtype=_GATE)
     deferred = np.empty((len(gates), queries // routers + 1), dtype=np.int32)
     return Intakes(
@@ -80,7 +92,21 @@ def new_intakes(admissions: Sequence[Admission], routers: int, queries: int) -> 
         np.zeros(queries),
         np.zeros(queries),
         np.full(queries, np.nan),
+        np.array([astuple(Credit(credit))] * len(gates), dtype=_CREDIT),
+        np.where(is_borderline, ESCALATED, NOT_BORDERLINE).astype(np.int8),
     )
+
+
+@inner
+def stays(intakes: Intakes | None, lane: int, query: int) -> bool:
+    """Return whether a query ends in the lane that would answer it at a peak. A borderline one may escalate instead."""
+    if intakes is None or intakes.borderline[query] == NOT_BORDERLINE:
+        return True
+
+    gate = intakes.gates[lane + 1]
+    if answers_early(intakes.credits[lane], not admission.has_headroom(gate, gate.held, gate.deferred)):
+        intakes.borderline[query] = ANSWERED
+    return bool(intakes.borderline[query] == ANSWERED)
 
 
 @inner

@@ -8,7 +8,7 @@ from functools import cached_property, lru_cache
 
 import numpy as np
 
-from coe.cascade.evaluate import deciding_scores
+from coe.cascade.evaluate import Routing, deciding_scores, route
 from coe.cost.fees import call_fee_usd
 from coe.placement.simulator import compiled_engine
 from coe.placement.simulator.arrivals import check_warm_up, stream
@@ -17,7 +17,7 @@ from coe.placement.simulator.compiled_intake import initial_admissions
 from coe.placement.simulator.figures import RunTotals, Simulated, figures, placements_of
 from coe.placement.simulator.network import Network, QueryLoad, as_evaluated, items_of, load_of, network_of
 from coe.router.shared_calls import split_call
-from coe.types import MISSING_VOTE, FloatArray, IntArray, Plan, Profiles
+from coe.types import MISSING_VOTE, BoolArray, FloatArray, IntArray, Plan, Profiles
 from coe.types.causes import QUEUE_FULL, Cause
 from coe.types.records import Answer, BatchRun, NodeSpan, Record
 from coe.types.tables import PredictionTable
@@ -34,6 +34,7 @@ class CompiledRun:
     network: Network
     load: QueryLoad
     jitter: FloatArray
+    is_escalated_borderline: BoolArray
 
     @cached_property
     def outcome(self) -> Outcome:
@@ -90,7 +91,29 @@ def run_compiled_load(
     jitter = service_jitter(network, seed)
     totals = compiled_engine.run_totals(network, load, jitter, warm_up_s)
     tally = _tally(plan, table, network, load, totals, warm_up_s)
-    return CompiledRun(figures(plan, tally, seed), network, load, jitter)
+    return CompiledRun(figures(plan, tally, seed), network, load, jitter, totals.is_escalated_borderline)
+
+
+def with_saved_credit(plan: Plan) -> Plan:
+    """Return the plan for a simulation of its peak alone, for which the quiet hours before it have earned the credit."""
+    borderline = plan.cascade.borderline
+    if borderline is None:
+        return plan
+    return plan.model_copy(
+        update={"cascade": plan.cascade.with_borderline(borderline.model_copy(update={"credit": 1.0}))}
+    )
+
+
+def _by_query(plan: Plan, table: PredictionTable, load: QueryLoad, is_escalated_borderline: BoolArray) -> Routing:
+    """Return the answer and the tier of each query, as opposed to those of each row. `asked` stays that of the rows."""
+    routing = load.routing
+    strict = route(plan.cascade.off_peak, table) if is_escalated_borderline.any() else routing
+    return replace(
+        routing,
+        answer=np.where(is_escalated_borderline, strict.answer[load.item], routing.answer[load.item]),
+        tier=np.where(is_escalated_borderline, strict.tier[load.item], routing.tier[load.item]),
+        degraded=np.where(is_escalated_borderline, strict.degraded[load.item], routing.degraded[load.item]),
+    )
 
 
 def service_jitter(network: Network, seed: int) -> FloatArray:
@@ -115,12 +138,13 @@ def _tally(
     counted = load.arrival_s >= warm_up_s
     items = load.item[counted]
     is_rejected = np.isnan(totals.done_s[counted])
-    is_answered = (load.routing.answer[items] != MISSING_VOTE) & ~is_rejected
+    routes = _by_query(plan, table, load, totals.is_escalated_borderline)
+    is_answered = (routes.answer[counted] != MISSING_VOTE) & ~is_rejected
     duration_s = float(np.nanmax(totals.done_s)) - warm_up_s
     return RunTotals(
         duration_s=duration_s,
         latency_s=np.where(is_answered, (totals.done_s - load.arrival_s)[counted], np.nan),
-        is_right=load.routing.answer[items] == table.labels[items],
+        is_right=routes.answer[counted] == table.labels[items],
         entered=totals.entered,
         waited_s=totals.waited_s,
         calls=totals.calls,
@@ -131,7 +155,7 @@ def _tally(
         network_s=totals.items * network.hop_s + totals.link_s,
         rented_usd=sum(n.count * n.usd_per_hour for n in plan.nodes) * duration_s / 3600,
         refused=int(is_rejected.sum()),
-        degraded=int((load.routing.degraded[items] & is_answered).sum()),
+        degraded=int((routes.degraded[counted] & is_answered).sum()),
         replica_s=duration_s * network.replicas.astype(np.float64),
         router_busy_s=len(items) * network.router_query_s + float(totals.calls.sum()) * network.router_call_s,
         fees_usd=float(sum(n * call_fee_usd(plan, p) for n, p in zip(totals.items, placements_of(plan), strict=True))),
@@ -161,8 +185,15 @@ def records_of(plan: Plan, table: PredictionTable, run: CompiledRun) -> Iterator
         yield from split_call(call, p)
 
     load = run.load
-    routing = as_evaluated(plan, load.routing)
-    scores = deciding_scores(plan.cascade, table, routing)
+    routes = _by_query(plan, table, load, run.is_escalated_borderline)
+    scores = deciding_scores(plan.cascade, table, as_evaluated(plan, load.routing))[load.item]
+    borderline = np.full(len(scores), "", dtype=object)
+    if load.is_borderline is not None:
+        strict_scores = deciding_scores(plan.cascade, table, route(plan.cascade.off_peak, table))[load.item]
+        scores = np.where(run.is_escalated_borderline, strict_scores, scores)
+        borderline[load.is_borderline[load.item]] = "answered"
+        borderline[run.is_escalated_borderline] = "escalated"
+
     outcome = run.outcome
     ended_s = np.fmin(outcome.done_s, outcome.rejected_s) if len(outcome.rejected_s) else outcome.done_s
     for q in np.argsort(ended_s, kind="stable"):
@@ -172,15 +203,15 @@ def records_of(plan: Plan, table: PredictionTable, run: CompiledRun) -> Iterator
             yield Answer(f"q{q}", *times_s, -1, MISSING_VOTE, 0.0, True, "refused", cause=cause.code)
             continue
 
-        item = load.item[q]
-        failed = routing.answer[item] == MISSING_VOTE
+        failed = routes.answer[q] == MISSING_VOTE
         yield Answer(
             query_id=f"q{q}",
             arrival_s=float(load.arrival_s[q]),
             done_s=float(run.outcome.done_s[q]),
-            tier=-1 if failed else int(routing.tier[item]),
-            answer=int(routing.answer[item]),
-            score=0.0 if failed else float(scores[item]),
-            degraded=bool(failed or routing.degraded[item]),
+            tier=-1 if failed else int(routes.tier[q]),
+            answer=int(routes.answer[q]),
+            score=0.0 if failed else float(scores[q]),
+            degraded=bool(failed or routes.degraded[q]),
             status="failed" if failed else "ok",
+            borderline=borderline[q],
         )

@@ -103,11 +103,17 @@ class Network(ExtendedDataclass):
 
 @dataclass(frozen=True)
 class QueryLoad:
-    """Queries: arrival_s (queries,), rising; item (queries,), the row of `routing` that each replays."""
+    """Queries: arrival_s (queries,), rising; item (queries,), the row of `routing` that each replays.
+
+    With `at_peak`, `routing` is that at a peak, `is_borderline` marks the rows that may escalate nevertheless, and
+    `credit` is that of `Borderline`. Only a run with admission lets them.
+    """
 
     arrival_s: FloatArray
     item: IntArray
     routing: Routing
+    is_borderline: BoolArray | None = None
+    credit: float = 0.0
 
     def __post_init__(self) -> None:
         if len(self.arrival_s) != len(self.item):
@@ -330,7 +336,15 @@ def load_of(plan: Plan, table: PredictionTable, arrival_s: FloatArray, item: Int
     Raises `InvalidInput` where a member of the plan has no predictions.
     """
     table.columns(list(plan.cascade.members))
-    return QueryLoad(arrival_s, item, as_called(plan, route(plan.cascade, table)))
+    routing = route(plan.cascade, table)
+    borderline = plan.cascade.borderline
+    if borderline is None:
+        return QueryLoad(arrival_s, item, as_called(plan, routing))
+
+    # A staged last tier calls its models for a borderline query as it would without the peak.
+    strict = route(plan.cascade.off_peak, table)
+    routing = replace(routing, asked=strict.asked)
+    return QueryLoad(arrival_s, item, as_called(plan, routing), strict.tier > routing.tier, borderline.credit)
 
 
 def as_called(plan: Plan, routing: Routing) -> Routing:

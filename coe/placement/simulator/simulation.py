@@ -184,7 +184,7 @@ def simulate(
     scenario: Scenario | None = None,
     seed: int = 0,
 ) -> Simulation:
-    """Simulate a plan under Poisson arrivals.
+    """Simulate a plan under Poisson arrivals. With `at_peak`, the routers have saved enough credit.
 
     To replay traces, simulate audits or get ledger records, use `coe.placement.simulator.simulation.Simulator`.
 
@@ -209,7 +209,7 @@ def simulate(
         >>> print(coe.simulate(project.plan(), project.profiles(), project.predictions(), duration_s=10))
         1 run: ... queries in 10 s...
     """
-    simulator = Simulator(plan, profiles, predictions, scenario)
+    simulator = Simulator(compiled.with_saved_credit(plan), profiles, predictions, scenario)
     rate = rate_per_s or plan.workload.rate_per_s
     seeds = range(seed, seed + replications)
     return Simulation(

@@ -278,9 +278,9 @@ class Check(CheckFindings):
         yield from passed_over_notes(self)
 
         if self.plan.workload.is_label_free:
-            yield from agreement_lines(self.plan, self.classes)
+            yield from map(self._at_peak, agreement_lines(self.plan, self.classes))
         else:
-            yield from recall_lines(self.plan, self.classes)
+            yield from map(self._at_peak, recall_lines(self.plan, self.classes))
 
     def _headline(self) -> list[str]:
         """Return the saving, with the recall that it costs."""
@@ -322,8 +322,12 @@ class Check(CheckFindings):
 
     def _weakest_class_line(self) -> str:
         if self.plan.workload.is_label_free:
-            return " ".join(agreement_lines(self.plan, self.classes))
-        return "" if self.recall_losses else worst_recall_line(self.plan, self.classes)
+            return self._at_peak(" ".join(agreement_lines(self.plan, self.classes)))
+        return "" if self.recall_losses else self._at_peak(worst_recall_line(self.plan, self.classes))
+
+    def _at_peak(self, sentence: str) -> str:
+        """Mark a sentence on classes, which describes the loose threshold if the plan has two."""
+        return f"At a peak: {sentence}" if sentence and self.plan.cascade.borderline is not None else sentence
 
     def _is_monitoring_notable(self) -> bool:
         """Return whether audits cost extra, or are absent."""

@@ -30,6 +30,7 @@ from coe.project.check.loading_memory import loading_notes
 from coe.project.check.more_rows import more_rows_note
 from coe.project.check.owned_gpus import find_owned_fleet
 from coe.project.check.paid_notes import paid_key_notes
+from coe.project.check.peak_notes import peak_notes
 from coe.project.check.recall_text import plan_recall_losses
 from coe.project.check.replanning import replanning_notes
 from coe.project.check.result import Check, LabeledAccuracy
@@ -116,6 +117,7 @@ def check_project(project: ProjectFolder, stages: Stages, load: Load, *, is_brie
             *client_notes(file, plan),
             *upload_notes(project, plan),
             *searched_cascade_notes(project, stages, plan, request, usd_to_beat),
+            *(() if refusal else peak_notes(project, stages, plan, request)),
             *(daily_peak_notes(project, plan, request) if may_be_peak and is_brief else ()),
         ),
         is_written=bool(file.cascade),

@@ -94,7 +94,9 @@ def monitoring_line(file: ProjectFile, plan: Plan, forecast: AuditForecast | Non
     reference = plan.workload.reference
     if plan.cascade.shadow_of is not None:
         saving = monthly(live_plan(plan)).sentence
-        return f"Clients get the answers of {reference}. Once you write `monitoring: audits`: {saving}"
+        live_share = plan.cascade.live_share
+        clients = f"{_percent(1 - live_share)} of the queries" if live_share else "Clients"
+        return f"{clients} get the answers of {reference}. Once you write `monitoring: audits`: {saving}"
 
     # Only queries keep a model running, and an audit tier gets none.
     scaling = file.service.scaling
@@ -109,7 +111,7 @@ def monitoring_line(file: ProjectFile, plan: Plan, forecast: AuditForecast | Non
         return " ".join(filter(None, sentences))
     if not needs_monitoring(plan):
         # With `best`, a cheap model may have become the reference without the user's knowledge.
-        is_requested = file.asks_for_audits and (file.monitoring == "shadow" or file.service.audits is not None)
+        is_requested = file.asks_for_audits and (file.shadow_share > 0 or file.service.audits is not None)
         is_unexpected = is_requested and file.reference == BEST and not file.cascade
         return f"No audits: {reference} is the most accurate model, and thus the reference." if is_unexpected else ""
 

@@ -18,6 +18,7 @@ from pathlib import Path
 import numpy as np
 
 from coe.cascade.accuracy_bounds import bound_all, with_ladder
+from coe.cascade.borderline import Ladder, borderline_cascades, ladder_attempt
 from coe.cascade.candidates import with_cpu_student
 from coe.cascade.certify import CERTIFICATION_SPLIT, certify_all
 from coe.cascade.reduced import ReducedCascades
@@ -49,6 +50,7 @@ from coe.project.stages.error_budget import ErrorBudget
 from coe.project.stages.missing_students import check_students_exist
 from coe.project.stages.no_gain import no_gain
 from coe.project.stages.not_certified import NotCertified, explain_failure, recall_not_certified
+from coe.project.stages.peak_thresholds import rungs_to_test, stored_ladder, why_one_threshold
 from coe.project.stages.predictions import Predictions
 from coe.project.stages.pricing import Pricing
 from coe.project.stages.requirements import Requirements
@@ -94,11 +96,56 @@ class Cascades:
         """Return the certified cascades, from the cheapest to the reference model alone.
 
         With an explicit cascade, only its certified configurations are returned. A required gain excludes the reference
-        model. With a budget, the cascades range from the cheapest to the most accurate.
+        model. With a budget, the cascades range from the cheapest to the most accurate. With `at_peak`, cascades with
+        two thresholds follow the others, ahead of the reference model.
 
         Raises:
             NotCertified: No configuration of the explicit cascade passes, or no cascade has the required gain.
         """
+        cascades = self._with_one_threshold()
+        promise = self._project.file.promise
+        if promise is None or promise.at_peak is None or self.why_one_threshold():
+            return cascades
+
+        is_written = bool(self._project.file.cascade) and not any(tier.is_open for tier in self._explicit_tiers())
+        written = cascades[0] if is_written and len(cascades[0].tiers) > 1 else None
+        front = self._tested_fronts[-1]
+        rungs = rungs_to_test(self._project.cache, front, self._predictions.table(), promise.at_peak, written)
+
+        # Every certificate lists all attempts, so a new one changes them.
+        if self._record_ladder(front, rungs):
+            cascades = self._with_one_threshold()
+
+        ladder = self._ladder(front, rungs, promise.at_peak)
+        added = borderline_cascades(ladder, self._requirements.load, None if written is None else written.tiers[-2].bar)
+        return tuple(sorted((*cascades, *added), key=lambda cascade: cascade.members == (front.reference,)))
+
+    def why_one_threshold(self) -> str:
+        """Return why `at_peak` cannot help this project, or an empty text if it may."""
+        reference = self._students.pool.member(self._requirements.workload().reference)
+        return why_one_threshold(self._project.file, self._requirements.load, reference)
+
+    def _record_ladder(self, front: Front, rungs: Sequence[Cascade]) -> bool:
+        """Record the test of a ladder, and return whether it is a new attempt."""
+        if not self._is_new_ladder(front, rungs):
+            return False
+
+        budget = self._error_budget()
+        budget.record(budget.looks.asking(self._ladder_attempt(front, rungs)))
+        return True
+
+    def _is_new_ladder(self, front: Front, rungs: Sequence[Cascade]) -> bool:
+        return len(rungs) > 1 and self._ladder_attempt(front, rungs) not in self._error_budget().looks.questions
+
+    def _ladder_attempt(self, front: Front, rungs: Sequence[Cascade]) -> str:
+        return ladder_attempt(front, rungs, self._predictions.table().split(CERTIFICATION_SPLIT))
+
+    def _ladder(self, front: Front, rungs: Sequence[Cascade], peak_epsilon: float) -> Ladder:
+        looks = self._error_budget().looks
+        with showing(self._project, "certifying"):
+            return stored_ladder(self._project.cache, front, rungs, self.table_for_plans(), peak_epsilon, looks)
+
+    def _with_one_threshold(self) -> tuple[Cascade, ...]:
         self._predictions.check_assumptions()
         check_students_exist(self._project, self._students)
         is_explicit = bool(self._project.file.cascade)

@@ -106,9 +106,9 @@ class Plans:
         return self.plan_for(replace(request, has_reasons=has_reasons), is_brief=is_brief)
 
     def unmonitored_plan(self) -> Plan:
-        """Return `plan` without an audit tier or shadow mode, which only a service needs."""
-        request = self.request(self.cascades.certified())
-        request = replace(request, has_audits=False, is_shadow=False)
+        """Return `plan` without an audit tier, shadow mode or a second threshold, which only a service needs."""
+        request = self.request(self.cascades.certified()).with_one_threshold()
+        request = replace(request, has_audits=False, shadow_share=0.0)
         return self._cached_plan(UNMONITORED_PLAN_FILE, request)
 
     def request(self, cascades: Sequence[Cascade], load: Load = None) -> PlanRequest:
@@ -143,7 +143,7 @@ class Plans:
             load=None if curve.kind == "constant" else curve,
             scaling=scaling,
             has_audits=project.file.asks_for_audits,
-            is_shadow=project.file.monitoring == "shadow",
+            shadow_share=project.file.shadow_share,
             certify_without=self.cascades.certify_without,
             # A running cluster has only the nodes that it has, and an unlisted type has no site.
             may_add_router_nodes=not is_cluster(project.file) and workload.sites is None,
@@ -266,8 +266,8 @@ class Plans:
 
         # These stay out of the plan's own inputs, so that a setting that changes no figure does not make a new plan.
         key = dict(inputs)
-        if request.has_audits or request.is_shadow:
-            key["monitoring"] = digest(request.has_audits, request.is_shadow)
+        if request.has_audits or request.shadow_share:
+            key["monitoring"] = digest(request.has_audits, request.shadow_share)
         if request.account.quotas:  # one may cover only a type that is added for the routers
             key["quotas"] = digest(*request.account.quotas)
         if request.max_rent_usd_per_hour is not None:

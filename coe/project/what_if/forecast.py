@@ -6,7 +6,7 @@ those rows, with the share of the error budget that it would get. Its result is 
 
 from __future__ import annotations
 
-from collections.abc import Collection
+from collections.abc import Collection, Sequence
 from functools import cached_property
 
 from coe.cascade.accuracy_bounds import bound_all
@@ -55,6 +55,10 @@ class ForecastCascades(Cascades):
 
         self.is_forecast = not self._is_known(fronts[-1], looks, f"certified-{len(fronts) - 1}")
         return self._test_all(fronts, front, looks, "certified")
+
+    def _record_ladder(self, front: Front, rungs: Sequence[Cascade]) -> bool:
+        self.is_forecast = self.is_forecast or self._is_new_ladder(front, rungs)
+        return False
 
     def _test(self, front: Front, looks: Looks, name: str) -> tuple[Cascade, ...]:
         if self._is_known(front, looks, name):

@@ -256,7 +256,7 @@ def completion(
             "agreed": answer.agreed,
             "voted": answer.voted,
             "degraded": answer.degraded,
-            **protocol.absent_voters(answer),
+            **protocol.marks(answer),
             "ignored": list(chat.ignored),
             **({} if spent is None or not is_detailed else details(spent)),
         },

@@ -19,7 +19,7 @@ import re
 from collections.abc import Iterable, Iterator, Mapping, Sequence
 from functools import partial
 from itertools import repeat
-from typing import Any
+from typing import Any, Literal
 
 import numpy as np
 import orjson
@@ -27,11 +27,12 @@ from fastapi import FastAPI, Request
 from fastapi.responses import JSONResponse, Response
 from pydantic import Field
 
+from coe.cascade.explanation import TierExplanation, explain_answer
 from coe.errors import InvalidInput
 from coe.io.data.records import RecordReader
 from coe.io.web.request_context import UniqueIds
 from coe.members.scores import has_scores
-from coe.router.queries import Overloaded, Unanswered
+from coe.router.queries import Answers, Overloaded, Unanswered
 from coe.serving.http import number_arrays, protocol
 from coe.serving.http.hugging_face_api import InputsForm
 from coe.serving.http.hugging_face_requests import BODY as TEI_BODY
@@ -59,7 +60,6 @@ from coe.serving.http.protocol import (
     probabilities_of,
     record_item,
     refused,
-    spent_of,
     status_of,
     text_item,
     wants_details,
@@ -351,7 +351,7 @@ def response_body(
         content = with_labels(content, answers, pool)
         probabilities, top_k = False, None  # sets have no distribution; `label_scores` takes its place
     if details:
-        content = with_details(content, answers)
+        content = with_details(content, answers, classes)
     if probabilities:
         content = with_probabilities(content, answers, classes)
     if top_k is not None:
@@ -382,15 +382,25 @@ def _answer(name: str, answer: Answer | Unanswered, classes: Sequence[str]) -> d
     }
     if answer.degraded:
         body.update(protocol.cause_fields(answer.cause))
-    return body | protocol.absent_voters(answer) if answer.without else body
+    return body | protocol.marks(answer) if answer.without or answer.borderline or answer.side else body
 
 
-def with_details(content: Mapping[str, Any], answers: Sequence[Answer | Unanswered]) -> dict[str, Any]:
-    """The body of `/predict` with the cost of each item."""
-    spent = spent_of(answers)
-    if not spent:
+def with_details(
+    content: Mapping[str, Any], answers: Sequence[Answer | Unanswered], classes: Sequence[str]
+) -> dict[str, Any]:
+    """The body of `/predict` with the cost of each item, and the tiers that explain its answer."""
+    if not isinstance(answers, Answers):
         return dict(content)
-    items = [{**item, **details(one)} for item, one in zip(content["answers"], spent, strict=True)]
+
+    items = [dict(item) for item in content["answers"]]
+    for item, spent in zip(items, answers.spent, strict=False):
+        item |= details(spent)
+
+    for item, answer in zip(items, answers, strict=True):
+        if isinstance(answer, Answer) and answers.cascade is not None:
+            item["tiers"] = [
+                tier.as_json() for tier in explain_answer(answer, answers.cascade, classes, answers.outages)
+            ]
     return {**content, "answers": items}
 
 
@@ -435,6 +445,9 @@ class Prediction(protocol.Cost, ScoreFields, LabelFields):
     score: float
     degraded: bool = Field(description="A vote was missing.")
     without: list[str] | None = Field(None, description=protocol.WITHOUT_DESCRIPTION)
+    borderline: bool | None = Field(None, description=protocol.BORDERLINE_DESCRIPTION)
+    side: Literal["cascade", "reference"] | None = Field(None, description=protocol.SIDE_DESCRIPTION)
+    tiers: list[TierExplanation] | None = Field(None, description="With `details`: each tier that the item reached.")
     cause: str | None = Field(None, description=protocol.CAUSE_DESCRIPTION)
     detail: str | None = Field(None, description=protocol.DETAIL_DESCRIPTION)
     truncated: bool | None = Field(None, description="Present if a model read only a part of the text.")

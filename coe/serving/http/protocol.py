@@ -543,11 +543,20 @@ def class_index(answer: int, classes: Sequence[str]) -> int:
 
 
 WITHOUT_DESCRIPTION = "Present if these voters were down, and the cascade that is certified without them answered."
+BORDERLINE_DESCRIPTION = "Present if the looser threshold of `at_peak` gave the answer. It is certified, not degraded."
+SIDE_DESCRIPTION = "Whose answer this is. Present if only a share of the queries is in shadow mode."
 
 
-def absent_voters(answer: Answer) -> dict[str, list[str]]:
-    """Return the field that names the voters that were down, if a reduced cascade answered."""
-    return {"without": answer.without.split(",")} if answer.without else {}
+def marks(answer: Answer) -> dict[str, Any]:
+    """Return the fields that only some regular answers have: absent voters, the loose threshold, and the side."""
+    fields: dict[str, Any] = {}
+    if answer.without:
+        fields["without"] = answer.without.split(",")
+    if answer.borderline == "answered":
+        fields["borderline"] = True
+    if answer.side:
+        fields["side"] = answer.side
+    return fields
 
 
 CAUSE_DESCRIPTION = "Why the item has no answer or a degraded one, such as `model_hung:large`."
@@ -572,6 +581,10 @@ def answer_headers(answers: Sequence[Answer | Unanswered]) -> dict[str, str]:
         headers["x-coe-tier"] = str(1 + max([a.tier for a in answered]))
     if without := {name: None for a in answered if a.without for name in a.without.split(",")}:
         headers["x-coe-without"] = ",".join(without)
+    if borderline := sum([a.borderline == "answered" for a in answered]):
+        headers["x-coe-borderline"] = str(borderline)
+    if sides := {a.side for a in answered if a.side}:
+        headers["x-coe-side"] = ",".join(sorted(sides))
     if causes := {a.cause: None for a in answers if a.cause and (isinstance(a, Unanswered) or a.degraded)}:
         headers["x-coe-cause"] = ",".join(causes)
     if counted := [a for a in answered if a.voted]:

@@ -110,7 +110,10 @@ def answer_lines(answers: Sequence[Answer | Unanswered]) -> str:
     if isinstance(answers, Answers) and len(answers.spent) == 1 and answers.version:
         answer, spent = answers[0], answers.spent[0]
         is_ordinary = not (spent.calls_in_flight or spent.unpriced or spent.is_truncated)
-        if isinstance(answer, Answer) and answer.voted and is_ordinary and not (answer.without or answer.cause):
+        is_plain = isinstance(answer, Answer) and not (
+            answer.without or answer.cause or answer.borderline or answer.side
+        )
+        if isinstance(answer, Answer) and answer.voted and is_ordinary and is_plain:
             return (
                 f"x-coe-degraded: {answer.degraded:d}\r\nx-coe-tier: {answer.tier + 1}\r\n"
                 f"x-coe-votes: {answer.agreed}/{answer.voted}\r\nx-coe-cost-usd: {spent.usd:.12f}\r\n"

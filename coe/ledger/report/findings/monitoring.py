@@ -15,6 +15,7 @@ from coe.ledger.report.types import TimeWindow
 from coe.router.audit_sizing import audit_fees_usd
 from coe.router.audits import usd_per_audit
 from coe.types import Plan
+from coe.types.decisions import UNCOMPARED_SIDES, side_key
 from coe.types.shift import ShiftStatus
 from coe.types.sums import cut
 
@@ -75,7 +76,7 @@ def recovery_steps(plan: Plan, *, samples_inputs: bool) -> str:
 def live_plan(plan: Plan) -> Plan:
     """Return a plan in shadow mode with the costs that it will have afterward. The result is only for pricing."""
     assert plan.after_shadow is not None
-    cascade = plan.cascade.model_copy(update={"shadow_of": None})
+    cascade = plan.cascade.without_shadow
     return plan.model_copy(update={**dict(plan.after_shadow), "cascade": cascade, "after_shadow": None})
 
 
@@ -83,7 +84,8 @@ def shadow_findings(plan: Plan, usage: Usage, audits: Audited | None) -> Iterato
     """Yield what a cascade in shadow mode would have changed and saved. `usage` must cover the time of the audits."""
     reference = plan.cascade.shadow_of
     compared = usage.answers - usage.totals.degraded  # The reference model did not give the degraded answers.
-    if reference is None or audits is None or not compared:
+    compared -= sum(usage.totals.decisions[side_key(side, "answers")] for side in UNCOMPARED_SIDES)
+    if reference is None or audits is None or compared <= 0:
         return
 
     live = live_plan(plan)

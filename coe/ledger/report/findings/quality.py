@@ -237,11 +237,19 @@ def mismatch_of(plan: Plan, asked: CompactQueries, table: PredictionTable | None
     if table is None:
         return None
 
+    # The route of a borderline query depends on the load, and with a live share on the query's ID.
     offline = route(plan.cascade, table)
+    is_fixed = route(plan.cascade.off_peak, table).tier == offline.tier
+    if plan.cascade.live_share:
+        shadowed = route(plan.cascade.model_copy(update={"live_share": 0.0}), table)
+        live = route(plan.cascade.without_shadow, table)
+        is_fixed = (live.tier == shadowed.tier) & (live.answer == shadowed.answer)
+
     compared = answers = tiers = 0
     examples: list[str] = []
     for block in asked.blocks():
         which = block.answered & ~block.degraded & ~block.is_reduced & (block.rows >= 0)
+        which &= is_fixed[block.rows]
         rows = block.rows[which]
         other_answer = offline.answer[rows] != block.answers[which]
         other_tier = offline.tier[rows] != block.tiers[which]

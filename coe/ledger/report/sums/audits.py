@@ -1,7 +1,9 @@
 """The counts of audits, and the verdict on the accuracy guarantee.
 
 Counts cover the whole period. The rate, its bounds and the verdict describe the period's end; see
-`coe.ledger.report.sums.drift`. The bounds cover every answer that a client received.
+`coe.ledger.report.sums.drift`. The bounds cover every answer that a client received, with two exceptions. With a live
+share, they cover the queries in shadow mode, which stand for the others. With `at_peak`, they cover the mixture that
+uses the whole credit.
 """
 
 from __future__ import annotations
@@ -13,7 +15,7 @@ from collections import Counter
 from collections.abc import Collection, Iterable, Iterator, Mapping, Sequence
 from dataclasses import replace
 from functools import lru_cache
-from typing import Literal
+from typing import Literal, get_args
 
 import numpy as np
 
@@ -31,10 +33,12 @@ from coe.types import (
     OpenFraction,
     Positive,
 )
+from coe.types.decisions import UNCOMPARED_SIDES, borderline_key, side_tier_key
 from coe.types.records import Answer, Audit, Auditing, Record
 from coe.types.sums import AuditWeights, HourSums, audit_terms
 
 Verdict = Literal["kept", "open", "drift"]
+AnswerKind = Literal["early", "last", "degraded", "borderline"]
 
 WITHHELD_OUTCOMES = ("withheld_same", "withheld_differs", "withheld_skipped")
 LABEL_OUTCOMES = ("label_same", "label_differs")
@@ -151,6 +155,7 @@ class AuditSums:
         self.window = AuditWindow()
         self.alert = DriftAlert.with_head_start(delta)
         self.classes: dict[int, ClassMonitor] = {}
+        self._unrounded_early = 0.0  # The part of an early answer that borderline queries have added up to.
         self._awaiting_audit = 0  # Skipped audits that no completed one stands for yet.
 
     @property
@@ -170,17 +175,21 @@ class AuditSums:
                     self._outcomes = outcomes
             self.settings = record
         elif isinstance(record, Answer):
-            if record.status == "ok" and record.answer != MISSING_VOTE:
-                self.add_answers(1, record.tier < self._last)
-            elif record.answer != MISSING_VOTE:
-                self.add_answers(0, 0, degraded=1)
+            if kind := _kind_of(record, self._last):
+                self.add_answers(int(kind != "degraded"), kind == "early", kind == "degraded", kind == "borderline")
         elif isinstance(record, Audit) and record.asked_s >= self._since_s:  # else it is of an answer by earlier gates
             weights = AuditWeights()
             weights.add(record)
             self.add_outcomes({(record.outcome, record.last): 1}, record.done_s, weights)
 
-    def add_answers(self, answers: int, early: int, degraded: int = 0) -> None:
-        """Count regular answers, of which `early` came from a tier before the last, and degraded answers."""
+    def add_answers(self, answers: int, early: int, degraded: int = 0, borderline: int = 0) -> None:
+        """Count regular answers, of which some were early and others borderline, and degraded answers."""
+        if borderline and self._cascade.borderline is not None:
+            whole, self._unrounded_early = divmod(
+                self._unrounded_early + borderline * self._cascade.borderline.credit, 1
+            )
+            early += int(whole)
+
         self._since_last_audit.answers += answers
         self._since_last_audit.early += early
         self._since_last_audit.degraded += degraded
@@ -372,6 +381,19 @@ class AuditSums:
         return figures.model_copy(update={"says": ". ".join(sentences)})
 
 
+def _kind_of(answer: Answer, last_tier: int) -> AnswerKind | None:
+    """Return how an answer counts toward the audited rate, or None if it does not."""
+    if answer.answer == MISSING_VOTE:
+        return None
+    if answer.status != "ok":
+        return "degraded"
+    if answer.side in UNCOMPARED_SIDES:
+        return None
+    if answer.borderline:
+        return "borderline"
+    return "early" if answer.tier < last_tier else "last"
+
+
 @lru_cache(maxsize=8)
 def _class_thresholds(stored: str) -> tuple[tuple[int, str, float], ...]:
     """Parse `Auditing.class_thresholds`."""
@@ -419,11 +441,25 @@ def audited_by_hour(cascade: Cascade, hours: Iterable[HourSums], usd: float) -> 
     audited_hours = [(max(h.start_s, h.auditing.at_s), h.auditing, h) for h in hours if h.auditing is not None]
     for _, settings, hour in sorted(audited_hours, key=lambda each: (each[0], each[2].start_s, each[2].last_s)):
         sums.add(settings)
-        answers = sum(hour.faultless.values())
-        sums.add_answers(answers, answers - hour.faultless.get(last, 0), sum(hour.answered.values()) - answers)
+        sums.add_answers(*_answers_in(hour, last))
         outcomes = {(name, said): n for name, counts in hour.audits.items() for said, n in counts.items()}
         sums.add_outcomes(outcomes, hour.last_s, hour.audit_weights)
     return sums.figures(usd)
+
+
+def _answers_in(hour: HourSums, last_tier: int) -> tuple[int, int, int, int]:
+    """Return the arguments of `AuditSums.add_answers` for an hour, in which answers count as in `_kind_of`."""
+    decisions = Counter(hour.decisions)
+    by_tier = {
+        tier: count - sum(decisions[side_tier_key(side, tier)] for side in UNCOMPARED_SIDES)
+        for tier, count in hour.faultless.items()
+    }
+    answered_borderline = decisions[borderline_key("answered")]
+
+    answers = sum(by_tier.values())
+    early = answers - by_tier.get(last_tier, 0) - answered_borderline
+    degraded = sum(hour.answered.values()) - sum(hour.faultless.values())
+    return answers, early, degraded, answered_borderline + decisions[borderline_key("escalated")]
 
 
 def _when(record: Auditing | Answer | Audit) -> tuple[float, int]:
@@ -495,9 +531,7 @@ class AuditTimes:
         self._last = len(cascade.tiers) - 1
         self._settings: list[Auditing] = []
 
-        self._early_s = array("d")
-        self._last_s = array("d")
-        self._degraded_s = array("d")
+        self._answers_s = {kind: array("d") for kind in get_args(AnswerKind)}
 
         self._asked_s = array("d")
         self._ended_s = array("d")
@@ -511,9 +545,8 @@ class AuditTimes:
         if isinstance(record, Auditing):
             self._settings.append(record)
         elif isinstance(record, Answer):
-            if self._last and record.answer != MISSING_VOTE:
-                regular_s = self._early_s if record.tier < self._last else self._last_s
-                (regular_s if record.status == "ok" else self._degraded_s).append(record.done_s)
+            if self._last and (kind := _kind_of(record, self._last)):
+                self._answers_s[kind].append(record.done_s)
         elif is_recent:
             if record.outcome not in self._outcome_names:
                 self._outcome_names.append(record.outcome)
@@ -528,15 +561,15 @@ class AuditTimes:
         if not self._settings:
             return None
 
-        answers_s = [np.asarray(times_s) for times_s in (self._early_s, self._last_s, self._degraded_s)]
+        answers_s = [np.asarray(times_s) for times_s in self._answers_s.values()]
         for times_s in answers_s:
             times_s.sort()
 
         sums = AuditSums(self._cascade)
-        counted = [0, 0, 0]
+        counted = [0] * len(answers_s)
         for event, answers in self._events(answers_s):
-            early, last, degraded = (now - before for now, before in zip(answers, counted, strict=True))
-            sums.add_answers(early + last, early, degraded)
+            early, last, degraded, borderline = (now - before for now, before in zip(answers, counted, strict=True))
+            sums.add_answers(early + last + borderline, early, degraded, borderline)
             if event is not None:
                 sums.add(event)
             counted = answers

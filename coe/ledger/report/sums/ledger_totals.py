@@ -23,6 +23,7 @@ from coe.ledger.report.sums.usage import PlanCheck, Usage
 from coe.ledger.report.sums.window import cut_span, extent, part_of_run
 from coe.ledger.report.types import TimeWindow
 from coe.types import MISSING_VOTE, Plan
+from coe.types.decisions import add_decisions
 from coe.types.records import STARTING, Answer, BatchRun, Bench, NodeSpan, Record
 from coe.types.sums import HOUR_S, HourSums, LedgerSums, Period, RouterFacts, cut, overlap_s
 from coe.types.tables import PredictionTable
@@ -299,6 +300,7 @@ class _Collector:
             self._totals.causes[answer.cause] += 1
         if answer.status == "fallback" and (self._bench is None or answer.query_id in self._received):
             self._fallbacks[answer.tier] += 1
+        add_decisions(self._totals.decisions, answer)
 
         if self._bench is not None:
             self._received.add(answer)

@@ -126,6 +126,7 @@ class Totals:
         degraded: The answers that lacked a vote.
         without: The answers of each reduced cascade, by its absent voters.
         causes: The queries with each `Answer.cause`.
+        decisions: The counts of `coe.types.decisions`.
         test_requests: The queries of test traffic. Only hourly sums know them.
         test_reach: Those that reached each tier.
         calls: The calls, by tier, model and instance type.
@@ -138,6 +139,7 @@ class Totals:
         self.degraded = 0
         self.without: Counter[str] = Counter()
         self.causes: Counter[str] = Counter()
+        self.decisions: Counter[str] = Counter()
         self.test_requests = 0
         self.test_reach: Counter[int] = Counter()
         self.calls: dict[CallKey, CallTotals] = defaultdict(CallTotals)
@@ -184,6 +186,7 @@ class Totals:
         self.degraded += hour.degraded
         self.without.update(hour.without)
         self.causes.update(hour.causes)
+        self.decisions.update(hour.decisions)
         self.test_requests += hour.test_requests
         self.test_reach.update(hour.test_reach)
         for tier, count in hour.answered.items():
@@ -199,6 +202,7 @@ class Totals:
         self.degraded += other.degraded
         self.without.update(other.without)
         self.causes.update(other.causes)
+        self.decisions.update(other.decisions)
         self.test_requests += other.test_requests
         self.test_reach.update(other.test_reach)
         for tier, count in enumerate(other.answered):

@@ -1,0 +1,159 @@
+"""The votes behind an answer reproduce the router's decision, in the reply, from the ledger and in this process."""
+
+import json
+from collections import Counter
+
+import numpy as np
+import pytest
+from hypothesis import given
+from hypothesis import strategies as st
+
+from coe.cascade.evaluate import route
+from coe.cascade.explanation import explain_answer, explanation_lines
+from coe.cascade.in_process import CascadeRun
+from coe.ledger import LedgerReader
+from coe.ledger.report.decisions import decisions_of, dissent_sentences
+from coe.ledger.writing import write_ledger
+from coe.serving.http.parsed_items import ParsedItems
+from coe.serving.http.predict_api import Predictions, response_body
+from coe.types import Cascade, Tier
+from coe.types.decisions import count_decisions
+from coe.types.records import Answer
+from coe.types.votes import parse_votes
+from tests.support import factories
+from tests.support.core_case import CASCADE, TABLE, Service, fails, items
+from tests.support.plan_case import planned
+
+VOTERS = CASCADE.tiers[0].members
+
+
+def random_cascade(rng):
+    members = [str(name) for name in rng.permutation(TABLE.members)]
+    sizes = [[3, 1], [2, 1, 1], [1, 2, 1], [1, 1]][rng.integers(4)]
+
+    tiers = []
+    for size in sizes[:-1]:
+        gate = {"rule": "score", "threshold": float(rng.uniform(0.4, 0.8))}
+        if size > 1 and rng.random() < 0.5:
+            gate = {"quorum": int(rng.integers(2, size + 1))}
+        own, members = members[:size], members[size:]
+        tiers.append(Tier(members=own, dispatch=rng.choice(["parallel", "staged"]).item(), **gate))
+    return Cascade(tiers=(*tiers, Tier(members=members[:1])))
+
+
+def decided_again(tier, explained):
+    """Return the answer and the outcome that a reader would work out from an explanation."""
+    counted = Counter(vote["answer"] for vote in explained["votes"] if "missing" not in vote)
+    if tier.always_answers:
+        return "answered"
+    if tier.quorum is not None:
+        return "answered" if max(counted.values()) >= tier.quorum else "escalated"
+    return "answered" if explained["score"] >= tier.threshold else "escalated"
+
+
+@pytest.mark.parametrize("seed", range(12))
+def test_an_explanation_reproduces_the_decision(seed, tmp_path):
+    rng = np.random.default_rng(seed)
+    cascade = random_cascade(rng)
+    service = Service(cascade)
+    service.faults[cascade.members[int(rng.integers(2))]] = service.slow(0.004)
+
+    asked = items(range(len(TABLE)))
+    answers = service.during(service.core.predict(asked))
+    body = response_body(ParsedItems(asked), answers, factories.pool(), details=True, probabilities=False)
+    Predictions.model_validate(json.loads(json.dumps(body)))
+
+    write_ledger(tmp_path / "ledger.jsonl", "plan", 0.0, service.records)
+    ledger = LedgerReader(tmp_path)
+    offline = route(cascade, TABLE)
+
+    for row, reply in enumerate(body["answers"]):
+        (stored,) = ledger.answers_to(reply["id"])
+        assert [tier.as_json() for tier in explain_answer(stored, cascade, TABLE.classes)] == reply["tiers"]
+        assert [tier["outcome"] for tier in reply["tiers"]] == ["escalated"] * offline.tier[row] + ["answered"]
+
+        for tier, explained in zip(cascade.tiers, reply["tiers"], strict=False):
+            assert decided_again(tier, explained) == explained["outcome"]
+            for vote in explained["votes"]:
+                column = TABLE.members.index(vote["model"])
+                assert vote["answer"] in (TABLE.classes[TABLE.answers[row, column]], None)
+                if "missing" not in vote:
+                    assert vote["confidence"] == pytest.approx(TABLE.probs[row, column].max(), abs=0.005)
+
+
+def test_a_run_in_this_process_records_what_the_router_does():
+    cascade = factories.cascade(rule="margin", threshold=0.4)  # it awaits every vote
+
+    def ask(name, rows):
+        column = TABLE.members.index(name)
+        return TABLE.probs[rows, column], TABLE.answers[rows, column]
+
+    run = CascadeRun(cascade, (len(TABLE), len(TABLE.classes)), ask)
+    local = run.records(run.run())
+    served = Service(cascade).ask()
+    assert [answer.votes for answer in local] == [answer.votes for answer in served]
+    assert {answer.tier for answer in local} == {0, 1}
+
+
+def test_a_lost_vote_and_one_that_was_not_awaited_say_so():
+    service = Service(factories.cascade(rule="vote", quorum=2))
+    service.faults[VOTERS[0]] = service.slow(0.05)
+    agreeing = next(answer for answer in service.ask() if answer.voted == 2)
+    assert explain_answer(agreeing, service.core._cascade, TABLE.classes)[0].votes[0].missing == "not awaited"
+
+    service = Service(CASCADE)
+    service.faults[VOTERS[1]] = fails
+    first, last = explain_answer(service.ask([0])[0], CASCADE, TABLE.classes)
+    assert (first.votes[1].missing, first.outcome, last.outcome) == ("lost", "escalated", "answered")
+
+
+def true_dissent():
+    votes = TABLE.outputs(VOTERS).answers
+    escalated = votes[(votes != votes[:, :1]).any(axis=1)]
+    final = TABLE.outputs(["large"]).answers[(votes != votes[:, :1]).any(axis=1), 0]
+
+    shares = []
+    for voter in range(3):
+        others = np.delete(escalated, voter, axis=1)
+        is_alone = others[:, 0] == others[:, 1]
+        shares.append((is_alone.mean(), (escalated[is_alone, voter] == final[is_alone]).mean()))
+    return shares
+
+
+def measured_dissent(voter_s, large_s):
+    service = Service(CASCADE, batch_size=256, latency_s=5.0)
+    service.faults = {VOTERS[2]: service.slow(voter_s), "large": service.slow(large_s)}
+    return decisions_of(planned(CASCADE), count_decisions(service.ask()))
+
+
+def test_the_slowest_voter_is_not_blamed_for_escalations_that_did_not_await_it():
+    decisions = measured_dissent(voter_s=0.02, large_s=0.05)
+    np.testing.assert_allclose([(voter.alone, voter.upheld) for voter in decisions.dissent], true_dissent())
+    assert all(voter.alone == voter.alone_at_most for voter in decisions.dissent)
+
+
+def test_votes_that_never_arrive_give_a_range():
+    decisions = measured_dissent(voter_s=0.5, large_s=0.0)
+    for voter, (alone, _) in zip(decisions.dissent, true_dissent(), strict=True):
+        assert voter.alone <= alone <= voter.alone_at_most
+
+    first, _, slow = decisions.dissent
+    assert first.alone == 0 < first.alone_at_most
+    assert slow.alone == slow.alone_at_most
+    assert f"middle 0% to {first.alone_at_most:.0%}" in next(dissent_sentences(decisions))
+
+
+def test_class_names_stay_text_in_a_terminal():
+    answer = Answer("q", 0, 1, 1, 0, 1.0, False, votes="0:90,1:80,(1)>1|0:99")
+    text = "\n".join(explanation_lines(explain_answer(answer, CASCADE, ["\x1b[2Jred", "two\nlines"])))
+    assert "\x1b" not in text
+    assert text.splitlines()[3] == "  small   not awaited; 'two\\nlines' arrived later"
+
+
+@given(st.text("0123456789:,|>*()?!-.e ", max_size=20))
+def test_any_text_is_parsed_or_rejected(text):
+    try:
+        tiers = parse_votes(text)
+    except ValueError:
+        return
+    assert len(tiers) == (text.count("|") + 1 if text else 0)
