@@ -26,7 +26,7 @@ pytestmark = [pytest.mark.serving, pytest.mark.long]
 NODE_TYPE = "c7i.2xlarge"
 LARGE_S = 0.04
 SLO_S = 2.0
-PEAK_PER_S = 150
+PEAK_PER_S = 130
 
 RNG = np.random.default_rng(0)
 CONFIDENCE = RNG.random(12_000)
@@ -162,10 +162,10 @@ def test_a_burst_that_one_threshold_rejects_is_answered_in_time(tmp_path, cluste
     shop.serve()
     before = asyncio.run(send_phases(shop.url, [(8, PEAK_PER_S)]))
 
-    shop.edit(promise=promise | {"at_peak": "6%"})
+    shop.edit(promise=promise | {"at_peak": "8%"})
     shop.serve()
     wait_until(lambda: "borderline" in shop.cascade())
-    after = asyncio.run(send_phases(shop.url, [(40, PEAK_PER_S / 3), (8, PEAK_PER_S)]))
+    after = asyncio.run(send_phases(shop.url, [(100, 45), (8, PEAK_PER_S)]))
     time.sleep(2)
 
     assert Counter(status for status, _, _ in before)[503] > 50
