@@ -55,7 +55,7 @@ FOLDERS: Mapping[str, tuple[str, ...]] = {
     "llm_placement": ("trace_azure_llm", "llm_zeroeval"),
     "llm_speed": ("llm_speed",),
     "node_loss": ("text_teachers", *_PLACEMENT),
-    "peaks": ("api_frugalml", "text_teachers", "trace_days", "vision_imagenet"),
+    "peaks": ("text_teachers", "trace_days", "vision_imagenet"),
     "placement": _PLACEMENT,
     "prompted_models": ("text_teachers",),
     "replay": ("text_logs", "text_teachers"),

@@ -193,7 +193,12 @@ def main() -> None:
 
     results = []
     for name in [args.only] if args.only else TASKS:
-        rows = as_rows(TASKS[name][0](args.data))
+        try:
+            rows = as_rows(TASKS[name][0](args.data))
+        except FileNotFoundError as error:
+            print(f"skipped {name}: {error.filename} is missing")
+            continue
+
         for trace in TRACES:
             counts = pd.read_csv(args.data / f"trace_days/{trace}.csv").requests.replace(0, np.nan).interpolate()
             results.append(measure(name, trace, rows, counts.to_numpy()))
