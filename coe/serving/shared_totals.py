@@ -13,6 +13,7 @@ from collections.abc import Callable
 from dataclasses import dataclass, field
 from typing import NamedTuple
 
+from coe.ledger.report.sums.audits import audited_answers
 from coe.ledger.report.sums.running_totals import RunningTotals, Sums
 from coe.router.tightening import Debt, DebtChange
 from coe.types.records import Audit, Auditing, NodeSpan, Record
@@ -132,8 +133,9 @@ class SharedTotals:
         self.totals.add_sums(update.sums, now_s)
 
         period = update.sums
-        regular = [answered - fallback for answered, fallback in zip(period.answered, period.fallback, strict=True)]
-        self.totals.audits.add_answers(sum(regular), sum(regular[:-1]), degraded=sum(period.fallback))
+        regular = {tier: answers - period.fallback[tier] for tier, answers in enumerate(period.answered)}
+        counts = audited_answers(regular, sum(period.fallback), period.decisions, last_tier=len(regular) - 1)
+        self.totals.audits.add_answers(*counts)
         self.totals.audits.add_outcomes(update.audits, now_s, update.audit_weights)
         self.debt.apply(update.debt_change)
         if self.totals.shift is not None:

@@ -14,6 +14,7 @@ from coe.serving.http.protocol import Service
 from coe.serving.http.web import application
 from coe.serving.live_totals import LiveTotals
 from coe.types import MISSING_VOTE, Access, Plan
+from coe.types.cascades import Borderline
 from coe.types.records import Answer, BatchRun, NodeSpan
 from tests.support import report_case as case
 from tests.support.threaded_server import listening
@@ -46,6 +47,13 @@ def watch(
         for node in seen.running.plan.nodes:
             seen.record(NodeSpan(node.node_type, node.count, node.usd_per_hour, now_s - 1, now_s))
     return seen
+
+
+def plan_with_credit() -> Plan:
+    """A plan with `at_peak`: a quarter of the queries escalate at a peak, and another fifth at other times."""
+    plan = case.plan()
+    borderline = Borderline(bar=1, credit=0.5, peak_epsilon=0.15, peak_upper_bound=0.1, share=0.2, accuracy=0.9)
+    return plan.model_copy(update={"cascade": plan.cascade.with_borderline(borderline)})
 
 
 class Asked:

@@ -19,7 +19,7 @@ from coe.ledger.report.types import Report
 from coe.ledger.report.views.html import render_html
 from coe.types import Access, BearerTokens, RouterPlacement, Tried
 from coe.types.base import significant
-from tests.serving.live_case import AUDITS, UP_S, served, watch
+from tests.serving.live_case import AUDITS, UP_S, plan_with_credit, served, watch
 from tests.support import report_case as case
 from tests.support.browser import Look, browser
 
@@ -217,6 +217,14 @@ def test_charts_have_scales_references_and_values_and_open_sections_stay_open(lo
         assert tab.run("[...document.querySelectorAll('details')].every(each => each.open)")
         assert "per 5 seconds" in tab.seen().found["lines"]
         assert "`" not in tab.run("document.body.innerText")
+
+
+@pytest.mark.system
+def test_the_use_of_the_credit_is_shown(look: Look) -> None:
+    with served(watch(plan_with_credit(), up_s=90)) as (url, _):
+        text = look(url, until=READY).found
+    assert "Peaks: 0 of 0 borderline queries were answered early" in text["head"]
+    assert "planned off-peak 45%" in text["lines"]
 
 
 @pytest.mark.system

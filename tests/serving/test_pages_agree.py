@@ -41,7 +41,8 @@ def records_of_an_outage():
             records.append(Answer("q", at_s, at_s + 0.1, 0, 0, 2.0, False))
         elif number < 160:
             records.append(BatchRun(1, "large", "a100-node", 1.0, 1, at_s, 0.2))
-            records.append(Answer("q", at_s, at_s + 0.3, 1, 0, 1.0, False))
+            votes = ("1:90,0:80>1|0:99", "0:90,2:80>1|0:99", "1:90,?>1|0:99", "1:90,0:80>1|0:99")[number // 4 % 4]
+            records.append(Answer("q", at_s, at_s + 0.3, 1, 0, 1.0, False, votes=votes))
         elif number < 196:
             records.append(Answer("q", at_s, at_s + 0.4, 0, 0, 1.0, True, "fallback", cause="model_hung:large"))
         else:
@@ -128,6 +129,16 @@ def test_every_figure_of_both_pages_is_that_of_the_json_report(tmp_path):
     planned = on_dashboard["per 1M at the planned load"], on_page["at the planned load"]
     assert_shows(1000 * allocation["usd_per_1k_planned"], *planned)
     assert_shows(1000 * report["baseline"]["usd_per_1k"], on_dashboard["baseline per 1M"], on_page["large alone"])
+
+    # The dissent. Each voter of two dissents alone in 30 escalations, and perhaps in the 10 with a missing vote.
+    assert totals.view().decisions.model_dump(mode="json") == report["decisions"]
+    assert live["dissent"] == tables["dissent"]
+    assert [list(row.values()) for row in live["dissent"]] == [
+        ["small", "1", "40", "75% to 100%", "33%"],
+        ["other", "1", "40", "75% to 100%", "67%"],
+    ]
+    assert "Lone dissent" in " ".join(report["notes"])
+    assert "Lone dissent" not in (tmp_path / "report.html").read_text()
 
     # The tiers and the models.
     for tier, *rows in zip(report["tiers"], live["tiers"], tables["tiers"], strict=True):

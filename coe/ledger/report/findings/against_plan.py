@@ -8,7 +8,7 @@ from coe.cost.model import SECONDS_PER_HOUR
 from coe.ledger.report.findings.quality import Quality, row_of
 from coe.ledger.report.pricing.baseline import Comparison, planned_usd_per_1k, planned_usd_per_hour
 from coe.ledger.report.pricing.bill import Bill, per_1k
-from coe.ledger.report.sums.tier_flow import tier_flow
+from coe.ledger.report.sums.tier_flow import planned_accepted, planned_reach, tier_flow
 from coe.ledger.report.sums.usage import Usage
 from coe.ledger.report.types import Basis, BestSingle, CallRow, MeteredCost, PlannedAndMetered, Saving, TierRow
 from coe.types import Plan, Tier
@@ -106,6 +106,8 @@ def tier_rows(plan: Plan, usage: Usage, bill: Bill, quality: Quality) -> Iterato
     """Yield the reach, the escalations and the dollars of each tier."""
     stats = plan.stats
     flow = tier_flow(plan, usage)
+    expected_reach = planned_reach(plan)
+    expected_accepted = planned_accepted(plan)
 
     for number, tier in enumerate(plan.cascade.tiers):
         reached = flow.reached[number]
@@ -116,11 +118,11 @@ def tier_rows(plan: Plan, usage: Usage, bill: Bill, quality: Quality) -> Iterato
             tier=number,
             members=tier.members,
             rule=rule_in_words(tier),
-            reach_predicted=stats.reach[number],
+            reach_predicted=expected_reach[number],
             reach=reached / flow.queries if flow.queries else None,
-            accepted_predicted=stats.accepted[number],
+            accepted_predicted=expected_accepted[number],
             accepted=accepted / flow.queries if flow.queries else None,
-            escalated_predicted=_escalated(stats.accepted[number], stats.reach[number]) or 0.0,
+            escalated_predicted=_escalated(expected_accepted[number], expected_reach[number]) or 0.0,
             escalated=_escalated(reached if tier is plan.cascade.tiers[-1] else accepted, reached),
             accuracy_predicted=stats.accuracy_accepted[number],
             accuracy=None if quality.by_tier is None else quality.by_tier[number],

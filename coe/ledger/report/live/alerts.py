@@ -189,7 +189,7 @@ def _cause(running: RunningTotals, view: LiveView, raised: Mapping[str, str], pe
         )
         for row in window.calls
     )
-    tiers = [TierSeen(tier.answers - tier.fallback, plan.stats.reach[tier.tier]) for tier in window.tiers]
+    tiers = [TierSeen(tier.answers - tier.fallback, tier.reach_planned) for tier in window.tiers]
 
     arriving_per_s = max(w.requests / w.seconds if w.seconds else 0.0 for w in (hour, minute))
     advice = likely_cause(

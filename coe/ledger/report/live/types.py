@@ -7,6 +7,7 @@ from typing import Literal
 
 from coe.cost.money import Monthly
 from coe.cost.savings import SavingBreakdown, WaterfallStep
+from coe.ledger.report.decisions import Decisions
 from coe.ledger.report.summary import Summary
 from coe.ledger.report.sums.audits import Audited
 from coe.ledger.report.types import BASES_IN_WORDS, BaselineCost, Basis, MeasuredSpeed, Replanning, Timeline
@@ -213,6 +214,10 @@ class LiveView(FrozenModel):
     overdue: str = ""
     """If requests are still waiting beyond the SLO, the sentence that the page shows before all others."""
     cost_bases: str = BASES_IN_WORDS
+    decisions: Decisions | None = None
+    """How the queries since the start were decided, as in a report."""
+    decision_notes: tuple[str, ...] = ()
+    """Its credit and its sides, in words."""
     audits: Audited | None = None
     certificate: str
     accuracy: str = ""

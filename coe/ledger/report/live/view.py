@@ -14,6 +14,7 @@ from coe.cost.applications import baseline_scaling_notes
 from coe.cost.money import SAME
 from coe.cost.savings import saving_breakdown
 from coe.errors import Command
+from coe.ledger.report.decisions import decision_sentences, decisions_of
 from coe.ledger.report.findings.against_plan import rule_in_words
 from coe.ledger.report.findings.headline import below_headline, headline
 from coe.ledger.report.findings.latency import running_latency
@@ -37,7 +38,7 @@ from coe.ledger.report.summary import escalation_tier
 from coe.ledger.report.sums.activity import MINUTE_S
 from coe.ledger.report.sums.audits import Audited
 from coe.ledger.report.sums.running_totals import RunningTotals, Sums
-from coe.ledger.report.sums.tier_flow import tier_flow
+from coe.ledger.report.sums.tier_flow import planned_accepted, planned_reach, tier_flow
 from coe.ledger.report.sums.usage import Usage
 from coe.ledger.report.types import Basis, CallRow, Replanning
 from coe.types import Placement, Plan
@@ -98,6 +99,7 @@ def live_view(
     is_unmonitored = audits is None and needs_monitoring(plan) and not is_simulated
     monitoring = not_monitored(plan) if is_unmonitored else ""
 
+    decisions = decisions_of(plan, total.decisions)
     last_tier = escalation_tier(plan.cascade)
     breakdown = saving_breakdown(plan, is_repriced=with_measured_baseline(plan, speeds, 0.0).is_repriced)
     view = LiveView(
@@ -112,10 +114,12 @@ def live_view(
         quantile=plan.workload.latency_quantile,
         in_time=in_time / total.requests if total.requests else None,
         planned_rate_per_s=plan.workload.rate_per_s / running.routers,
-        escalated_planned=None if last_tier is None else plan.stats.reach[last_tier],
+        escalated_planned=None if last_tier is None else planned_reach(plan)[last_tier],
         windows=windows,
         waiting=tuple(waiting) or (0,) * len(plan.cascade.tiers),
         overdue=describe_overdue(plan, overdue or Overdue(), windows[0].rate_per_s),
+        decisions=decisions,
+        decision_notes=tuple(decision_sentences(plan, decisions)),
         audits=audits,
         certificate=certificate,
         accuracy=". ".join(filter(None, [_accuracy_in_words(plan), monitoring])),
@@ -301,7 +305,7 @@ def _tiers(plan: Plan, usage: Usage, sums: Sums) -> Iterator[LiveTier]:
     for number, tier in enumerate(plan.cascade.tiers):
         arrivals = flow.answered[number]
         reached = flow.reached[number]
-        reach = plan.stats.reach[number]
+        reach = planned_reach(plan)[number]
 
         yield LiveTier(
             tier=number,
@@ -315,7 +319,7 @@ def _tiers(plan: Plan, usage: Usage, sums: Sums) -> Iterator[LiveTier]:
             answers=sums.answered[number],
             escalations=escalations[number],
             agreement=flow.accepted[number] / reached if reached else None,
-            agreement_planned=min(1.0, plan.stats.accepted[number] / reach) if reach else None,
+            agreement_planned=min(1.0, planned_accepted(plan)[number] / reach) if reach else None,
             degraded=sums.degraded_by_tier[number],
             fallback=sums.fallback[number],
             p50_s=sums.latency[number].quantile(0.5),

@@ -441,24 +441,32 @@ def audited_by_hour(cascade: Cascade, hours: Iterable[HourSums], usd: float) -> 
     audited_hours = [(max(h.start_s, h.auditing.at_s), h.auditing, h) for h in hours if h.auditing is not None]
     for _, settings, hour in sorted(audited_hours, key=lambda each: (each[0], each[2].start_s, each[2].last_s)):
         sums.add(settings)
-        sums.add_answers(*_answers_in(hour, last))
+        degraded = sum(hour.answered.values()) - sum(hour.faultless.values())
+        sums.add_answers(*audited_answers(hour.faultless, degraded, Counter(hour.decisions), last))
         outcomes = {(name, said): n for name, counts in hour.audits.items() for said, n in counts.items()}
         sums.add_outcomes(outcomes, hour.last_s, hour.audit_weights)
     return sums.figures(usd)
 
 
-def _answers_in(hour: HourSums, last_tier: int) -> tuple[int, int, int, int]:
-    """Return the arguments of `AuditSums.add_answers` for an hour, in which answers count as in `_kind_of`."""
-    decisions = Counter(hour.decisions)
+def audited_answers(
+    regular: Mapping[int, int], degraded: int, decisions: Counter[str], last_tier: int
+) -> tuple[int, int, int, int]:
+    """Return the arguments of `AuditSums.add_answers` for the sums of a period. Answers count as in `_kind_of`.
+
+    Args:
+        regular: The answers of each tier that were no fallbacks.
+        degraded: The fallbacks.
+        decisions: The period's counts of `coe.types.decisions`.
+        last_tier: The index of the last tier.
+    """
     by_tier = {
         tier: count - sum(decisions[side_tier_key(side, tier)] for side in UNCOMPARED_SIDES)
-        for tier, count in hour.faultless.items()
+        for tier, count in regular.items()
     }
     answered_borderline = decisions[borderline_key("answered")]
 
     answers = sum(by_tier.values())
     early = answers - by_tier.get(last_tier, 0) - answered_borderline
-    degraded = sum(hour.answered.values()) - sum(hour.faultless.values())
     return answers, early, degraded, answered_borderline + decisions[borderline_key("escalated")]
 
 

@@ -23,6 +23,7 @@ from coe.ledger.report.sums.totals import NodeTime, Totals
 from coe.ledger.report.sums.usage import PlanCheck, Usage
 from coe.ledger.report.types import TimeWindow
 from coe.types import MISSING_VOTE, Plan
+from coe.types.decisions import count_decisions
 from coe.types.records import STARTING, Answer, BatchRun, NodeSpan, Record
 from coe.types.sums import HOUR_S, RouterFacts
 
@@ -76,6 +77,7 @@ class Sums(Totals):
         self.add_queries(is_answered, tiers, is_degraded)
         self.without.update(filter(None, columns["without"]))
         self.causes.update(filter(None, columns["cause"]))
+        self.decisions.update(count_decisions(answers))
         self.end_s = max(self.end_s, float(done_s.max()))
 
         for tier, sketch in enumerate(self.latency):

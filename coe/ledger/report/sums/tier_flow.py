@@ -59,6 +59,26 @@ def tier_flow(plan: Plan, usage: Usage) -> TierFlow:
     return TierFlow(tuple(accepted), tuple(answered), tuple(reached))
 
 
+def planned_reach(plan: Plan) -> tuple[float, ...]:
+    """Return the share of the queries that is expected at each tier.
+
+    With `at_peak`, the plan's own shares are those of a peak. At other times, the borderline queries escalate too.
+    """
+    *earlier, last = plan.stats.reach
+    borderline = plan.cascade.borderline
+    return (*earlier, last if borderline is None else min(1.0, last + borderline.share))
+
+
+def planned_accepted(plan: Plan) -> tuple[float, ...]:
+    """Return the share of the queries that each tier is expected to answer, at the times of `planned_reach`."""
+    if plan.cascade.borderline is None:
+        return plan.stats.accepted
+
+    *earlier, gate, last = plan.stats.accepted
+    moved = min(gate, plan.cascade.borderline.share)
+    return (*earlier, gate - moved, min(1.0, last + moved))
+
+
 def _tier_of(plan: Plan, cause: Cause) -> int:
     """Return the tier that a cause names, or the first one if it names none."""
     if cause.kind == QUEUE_FULL and cause.subject.isdecimal():

@@ -8,10 +8,11 @@ from html import escape
 
 from coe.cost import formatting
 from coe.ledger.report.types import Report
+from coe.ledger.report.views.dissent import sections_with_dissent
 from coe.ledger.report.views.drawing import palette_css
 from coe.ledger.report.views.plots import CSS as PLOTS_CSS
 from coe.ledger.report.views.plots import report_plots
-from coe.ledger.report.views.sections import Section, Table, TableRow, cascade, sections, traffic
+from coe.ledger.report.views.sections import Section, Table, TableRow, cascade, traffic
 
 CSS = (
     palette_css()
@@ -89,7 +90,7 @@ def render_html(report: Report, plots: Mapping[str, str] | None = None, *, appen
         report.plan,
         answer,
         " ".join(more) + f"\n{cascade(report)}. {traffic(report)}",
-        (*sections(report), *appendix),
+        (*sections_with_dissent(report), *appendix),
         f"plan {report.plan}, {report.plan_fingerprint[:12]} · the JSON report contains the same figures",
         faults=faults,
         warnings=report.warnings,

@@ -215,7 +215,10 @@ def _tiers(report: Report) -> Section:
 
     figure_titles = [title for name in ("reach", "escalated", report.measure) for title in (name, f"planned {name}")]
     titles = ("tier", "models", "answers", "runs on", *figure_titles)
-    return Section("tiers", "Tiers", Table(titles, "llllrrrrrr", tuple(rows), essential=(0, 1, 2, 4, 5, 8)))
+
+    has_credit = report.decisions is not None and report.decisions.credit is not None
+    notes = ("The planned shares hold while the last tier has room. At a peak, fewer escalate.",) if has_credit else ()
+    return Section("tiers", "Tiers", Table(titles, "llllrrrrrr", tuple(rows), essential=(0, 1, 2, 4, 5, 8)), notes)
 
 
 def _tier_figures(tier: TierRow, *, is_last: bool) -> tuple[str, ...]:

@@ -24,11 +24,21 @@ function costTable(w) {
     [cost.basis, usd(cost.usd_per_hour), usd(cost.usd_per_hour_planned), ...[cost.usd_per_1k, cost.usd_per_1k_planned, baseline(cost)].map(perMillion)]));
 }
 
+function dissent(voters) {
+  const alone = voter => [...new Set([voter.alone, voter.alone_at_most].map(share => percent(share)))].join(" to ");
+  return closer("dissent", "Dissent since the start",
+    table(["voter", "tier", "escalations", "dissented alone", "last tier sided with it"],
+      voters.map(voter => [voter.model, String(voter.tier + 1), many(voter.escalations), alone(voter), percent(voter.upheld)])),
+    h("p", {class: "small soft"}, "A voter dissents alone if all others agree on another answer. A range allows for votes that were not awaited."));
+}
+
 function details(w) {
   return [
     closer("tiers", "Tiers", table(["tier", "models", "answers", "reach", "planned reach", "escalated", "planned escalated", "p50 latency", "p99 latency", "degraded", "queued"],
       w.tiers.map(t => [String(t.tier + 1), t.members.join(", "), w.summary.tiers[t.tier].rule, percent(t.reach, 1), percent(t.reach_planned, 1),
-        ...escalations(t, t === w.tiers.at(-1)), seconds(t.p50_s), seconds(t.p99_s), many(t.degraded), many(view.waiting[t.tier])]))),
+        ...escalations(t, t === w.tiers.at(-1)), seconds(t.p50_s), seconds(t.p99_s), many(t.degraded), many(view.waiting[t.tier])])),
+      view.decisions?.credit && h("p", {class: "small soft"}, "The planned shares hold while the last tier has room. At a peak, fewer escalate.")),
+    view.decisions?.dissent.length ? dissent(view.decisions.dissent) : "",
     closer("models", "Models", table(["model", "instance type", "calls", "mean batch size", "utilization", "usage cost", "votes saved", "late or failed"],
       w.calls.map(c => [c.member, c.node_type, many(c.calls), c.calls ? figure(c.items / c.calls) : none, percent(c.utilization), usd(c.usd), many(c.saved_items), c.late + c.failed ? {hot: many(c.late + c.failed)} : "0"]))),
     closer("money", "Cost", costTable(w), h("p", {class: "small soft"}, view.cost_bases)),

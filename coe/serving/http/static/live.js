@@ -59,6 +59,7 @@ function header(w) {
   return [
     h("h1", {class: tone}, h("b", {}, outside(answer)), outside(rest)),
     h("p", {class: "lead"}, prose(lead.join(" "))),
+    view.decision_notes.length > 0 && h("p", {class: "notes"}, "Since the start · ", outside(view.decision_notes.join(" "))),
     notes.length > 0 && h("p", {class: "notes small soft"}, prose(notes.join(" "))),
     figures(w.summary),
     h("ul", {class: "promises", "aria-label": "SLOs and guarantees"},

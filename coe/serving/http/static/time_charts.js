@@ -83,7 +83,7 @@ function timeCharts(w) {
     {title: "Cost per 1M queries", read: step => step.usd_per_1k, format: perMillion, hasOutliers: true,
       reference: {name: "baseline", value: baseline}},
     isKnown(escalation) && {title: "Escalated", read: step => step.escalated, format: share => isKnown(share) ? `${+(100 * share).toFixed(1)}%` : none,
-      reference: {name: "planned", value: escalation}},
+      reference: {name: view.decisions?.credit ? "planned off-peak" : "planned", value: escalation}},
   ].filter(Boolean).map(chart => timeChart(w, chart));
 }
 
