@@ -118,7 +118,7 @@ def _values(record: Record) -> tuple[object, ...]:
     values = _PREFIX_OF[type(record)] + record
     if type(record) is not Answer or record.borderline or record.side:
         return values
-    return values[:-2] if record.votes or record.without or record.cause else values[:-5]
+    return values[:-2] if record.without or record.cause else values[:-4]
 
 
 def answer_start(query_id: str) -> bytes:

@@ -84,12 +84,12 @@ class PartReader:
         """The answers to one ID. Only their lines are parsed."""
         start = answer_start(query_id)
         for number, line, is_whole in _numbered(self.path):
-            if (
-                is_whole
-                and line.startswith(start)
-                and type(entry := understood(_parsed(self.path, number, line))) is Answer
-            ):
-                yield entry
+            if not (is_whole and line.startswith(start)):
+                continue
+
+            entry = understood(_parsed(self.path, number, line))
+            if isinstance(entry, Answer) and isinstance(answer := migrate_record(entry, self.version), Answer):
+                yield answer
 
 
 def opened(path: Path) -> PartReader | None:

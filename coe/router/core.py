@@ -526,9 +526,8 @@ class RouterCore:
             borderline = "answered" if is_answered else "escalated"
 
         side = "" if self._shadow is None else self._shadow.side_of(query)
-        return Answer._make(
-            (*answer[:-3], votes_text(query.steps), borderline, side)
-        )  # `_replace` takes thrice as long
+        marks = (votes_text(query.steps), answer.without, answer.cause, borderline, side)
+        return Answer._make(answer[: -len(marks)] + marks)  # `_replace` takes three times as long
 
     def _cause_of_loss(self, query: Query) -> str:
         """Return a query's cause. If no vote failed, the last tier's output was of no use."""

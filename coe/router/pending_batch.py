@@ -88,7 +88,7 @@ class PendingBatch:
         """A mask of the requested votes that will never come."""
         self.causes: dict[tuple[int, int], Cause] = {}
         """Why they will not, by row and column. A vote without an entry was still outstanding when it was due."""
-        self.votes = BatchVotes(self.answers, self.probs, self.failed, late={})
+        self.votes = BatchVotes(self.answers, self.probs, self.failed, members, late={})
         """What a query keeps of the batch, to explain its answer."""
         self.undecided = np.ones(len(queries), dtype=np.bool_)
         """A mask of the queries that have not left the tier."""

@@ -5,8 +5,8 @@ from __future__ import annotations
 from collections.abc import Sequence
 from dataclasses import dataclass
 
-from coe.types import MISSING_VOTE, BoolArray, IntArray, Probabilities
-from coe.types.votes import LOST, cast_vote, late_vote, tier_text
+from coe.types import ABSTAINED, MISSING_VOTE, BoolArray, IntArray, Probabilities
+from coe.types.votes import ABSTENTION, LOST, cast_vote, late_vote, tier_text
 
 
 @dataclass(slots=True)
@@ -20,6 +20,7 @@ class BatchVotes:
     answers: IntArray
     probs: Probabilities
     failed: BoolArray
+    members: int
     late: dict[tuple[int, int], int]
 
 
@@ -49,14 +50,19 @@ def votes_text(steps: Sequence[Step]) -> str:
 def _step_text(step: Step) -> str:
     batch = step.batch
     row = step.row
+    probability = batch.probs.item
 
-    votes = []
-    for column in range(batch.failed.shape[1]):
-        answer = batch.answers.item(row, column)
-        if answer != MISSING_VOTE:
-            votes.append(cast_vote(answer, batch.probs.item(row, column, max(answer, 0))))
-        elif batch.failed.item(row, column) or column not in step.columns:
-            votes.append(LOST)
-        else:
-            votes.append(late_vote(batch.late.get((row, column), MISSING_VOTE)))
+    answers = enumerate(batch.answers[row].tolist()[: batch.members])
+    votes = [
+        cast_vote(answer, probability(row, column, answer)) if answer >= 0 else _other_vote(step, column, answer)
+        for column, answer in answers
+    ]
     return tier_text(votes, step.outcome, step.score)
+
+
+def _other_vote(step: Step, column: int, answer: int) -> str:
+    if answer == ABSTAINED:
+        return ABSTENTION
+    if step.batch.failed[step.row, column] or column not in step.columns:
+        return LOST
+    return late_vote(step.batch.late.get((step.row, column), MISSING_VOTE))

@@ -7,11 +7,12 @@ from __future__ import annotations
 
 from collections import Counter
 from collections.abc import Iterable, Iterator, Sequence
+from functools import lru_cache
 from typing import Literal
 
 from coe.types.base import MISSING_VOTE
 from coe.types.records import Answer
-from coe.types.votes import ESCALATED, Vote, parse_votes
+from coe.types.votes import ESCALATED, Vote, parse_votes, without_figures
 
 Dissent = Literal["alone", "perhaps alone", "judged", "upheld"]
 """A voter dissents *alone* if all others agree on another answer, and *perhaps alone* if the missing votes could have
@@ -59,7 +60,8 @@ def count_decisions(answers: Iterable[Answer]) -> Counter[str]:
 def add_decisions(counts: Counter[str], answer: Answer) -> None:
     """Count one more answer."""
     if ESCALATED in answer.votes:
-        counts.update(_dissent_keys(answer))
+        for key in _cached_dissent_keys(without_figures(answer.votes), answer.tier, answer.answer, answer.status):
+            counts[key] += 1
     if answer.status != "ok":
         return
 
@@ -71,20 +73,25 @@ def add_decisions(counts: Counter[str], answer: Answer) -> None:
         counts[side_tier_key(answer.side, answer.tier)] += 1
 
 
-def _dissent_keys(answer: Answer) -> Iterator[str]:
-    for number, tier in enumerate(parse_votes(answer.votes)):
+@lru_cache(maxsize=4096)
+def _cached_dissent_keys(votes: str, final_tier: int, final_answer: int, status: str) -> tuple[str, ...]:
+    return tuple(_dissent_keys(votes, final_tier if status == "ok" else -1, final_answer))
+
+
+def _dissent_keys(votes: str, final_tier: int, final_answer: int) -> Iterator[str]:
+    for number, tier in enumerate(parse_votes(votes)):
         if tier.outcome != ESCALATED or len(tier.votes) < 2:
             continue
 
         yield escalations_key(number)
         is_complete = all(vote.answer != MISSING_VOTE for vote in tier.votes)
-        is_judged = answer.status == "ok" and answer.tier > number
+        is_judged = final_tier > number
 
         for voter in _possible_dissenters(tier.votes):
             yield dissent_key("alone" if is_complete else "perhaps alone", number, voter)
             if is_complete and is_judged:
                 yield dissent_key("judged", number, voter)
-                if tier.votes[voter].answer == answer.answer:
+                if tier.votes[voter].answer == final_answer:
                     yield dissent_key("upheld", number, voter)
 
 

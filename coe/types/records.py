@@ -80,9 +80,9 @@ class Answer(NamedTuple):
     status: str = "ok"
     agreed: int = 0
     voted: int = 0
+    votes: str = ""
     without: str = ""
     cause: str = ""
-    votes: str = ""
     borderline: str = ""
     side: str = ""
 

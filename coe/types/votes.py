@@ -30,6 +30,7 @@ OVERRULED = "*"
 Missing = Literal["not awaited", "lost"]
 
 _TIER = re.compile(r"([^>*]*)(?:([>*])(.*))?")
+_FIGURE = re.compile(r"(?<=[:>*])[^,|>*]+")
 _SCORE_STEPS = 10_000
 
 
@@ -73,6 +74,11 @@ def tier_text(votes: Sequence[str], outcome: str, score: float) -> str:
 
     rounded = math.floor(score * _SCORE_STEPS) / _SCORE_STEPS if math.isfinite(score) else score
     return f"{','.join(votes)}{outcome}{rounded:.10g}"
+
+
+def without_figures(text: str) -> str:
+    """Return the votes with all probabilities and scores at 0, so that many answers have the same text."""
+    return _FIGURE.sub("0", text)
 
 
 def parse_votes(text: str) -> list[TierVotes]:

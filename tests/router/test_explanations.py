@@ -157,3 +157,18 @@ def test_any_text_is_parsed_or_rejected(text):
     except ValueError:
         return
     assert len(tiers) == (text.count("|") + 1 if text else 0)
+
+
+def test_the_faults_in_a_ledger_without_votes_keep_their_meaning(tmp_path):
+    lines = [
+        {"kind": "ledger", "version": 4, "plan": "plan", "started_s": 0.0},
+        ["A", "plain", 1.0, 2.0, 0, 1, 3.0, False, "ok", 3, 3],
+        ["A", "reduced", 1.0, 2.0, 0, 1, 2.0, False, "ok", 2, 2, "small", ""],
+        ["A", "lost", 1.0, 2.0, -1, -1, 0.0, True, "failed", 0, 0, "", "model_hung:large"],
+    ]
+    (tmp_path / "old.jsonl").write_text("".join(json.dumps(line, separators=(",", ":")) + "\n" for line in lines))
+
+    answers = list(LedgerReader(tmp_path / "old.jsonl"))
+    expected = [("", "", ""), ("", "small", ""), ("", "", "model_hung:large")]
+    assert [(answer.votes, answer.without, answer.cause) for answer in answers] == expected
+    assert list(LedgerReader(tmp_path / "old.jsonl").answers_to("lost")) == answers[2:]

@@ -51,4 +51,4 @@ def test_missing_votes_and_abstentions_are_not_counted() -> None:
 
 
 def test_ledger_line_has_the_vote_counts() -> None:
-    assert encoded(settled()[0]).endswith(',"ok",2,3]\n')
+    assert encoded(settled()[0]).endswith(',"ok",2,3,""]\n')

@@ -14,9 +14,10 @@ from typing import Any, NamedTuple
 from coe.errors import InvalidInput
 from coe.io.storage import files
 from coe.types import Plan
-from coe.types.records import BatchRun, Record
+from coe.types.records import Answer, BatchRun, Record
 
 _VERSIONS_OF_0_1 = (1, 2)
+_FIRST_WITH_VOTES = 5
 _PLAN_KIND = re.compile(rb'kind"?: *"?plan\b')
 _HEAD_BYTES = 4096
 """The part of a file that is searched for its kind."""
@@ -83,7 +84,13 @@ def plan_fingerprint(plan: Plan, written: Mapping[str, Any]) -> str:
 
 
 def migrate_record(record: Record, version: int) -> Record:
-    """Migrate a record. 0.1.0 recorded a call that never began as a canceled one without busy time."""
+    """Migrate a record.
+
+    Before version 5, an answer had no `votes` in front of its last two fields. 0.1.0 recorded a call that never began
+    as a canceled one without busy time.
+    """
+    if version < _FIRST_WITH_VOTES and type(record) is Answer and (record.votes or record.without):
+        return record._replace(votes="", without=record.votes, cause=record.without)
     if version not in _VERSIONS_OF_0_1 or not isinstance(record, BatchRun):
         return record
     return record._replace(status="skipped") if record.status == "cancelled" and record.busy_s == 0 else record
