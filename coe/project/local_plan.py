@@ -83,11 +83,6 @@ def on_this_machine(plan: Plan, gpus: Sequence[GpuGroup] = (), cpu_only: Collect
     )
 
 
-def is_local(plan: Plan) -> bool:
-    """Return whether this machine stands in for the planned instance types, so that the costs are estimates."""
-    return any(offer.node_type.startswith(MODELS_HERE) for offer in plan.offers)
-
-
 def one_node_of(offer: Offer) -> PlannedNodes:
     """Return the entry of `Plan.nodes` for a single node."""
     facts = offer.model_dump(include={"node_type", "usd_per_hour", "market", "source", "date"})

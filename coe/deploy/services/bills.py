@@ -20,12 +20,11 @@ from coe.ledger.reading import readers_by_plan, refuse_if_unwritten, unwritten_n
 from coe.ledger.report.findings.notes import LOCAL_RUN, cluster_notes
 from coe.ledger.report.pricing.bill import Bill
 from coe.ledger.report.pricing.cloud_lines import cloud_lines
-from coe.ledger.report.pricing.timeline import is_autoscaled
+from coe.ledger.report.pricing.timeline import is_autoscaled, is_local
 from coe.ledger.report.summarise import gather, summarised
 from coe.ledger.report.sums.ledger_totals import LedgerTotals
 from coe.ledger.report.types import CloudLine, Report
 from coe.project.history import pin_notice
-from coe.project.local_plan import is_local
 from coe.project.plan_files import find_plan_file
 from coe.project.served_plan import SERVED
 from coe.project.stages.stored_baseline import baseline_solver

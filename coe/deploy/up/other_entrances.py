@@ -15,9 +15,9 @@ from coe.deploy.up.deployment import Deployment, fit, locked_service, package, r
 from coe.deploy.up.entrance import Entrance
 from coe.deploy.up.rollback import release_to_deploy
 from coe.errors import Command
+from coe.ledger.report.pricing.timeline import is_local
 from coe.project.folder import Notify
 from coe.project.kind import Switch
-from coe.project.local_plan import is_local
 from coe.project.running import RunningService, running
 from coe.serving.cluster import applications
 from coe.serving.cluster.connection import connected

@@ -8,9 +8,9 @@ import numpy as np
 
 from coe.cost.formatting import duration
 from coe.cost.shared_replicas import placement_profile
+from coe.ledger.report.pricing.timeline import is_local
 from coe.placement.simulator.month import REPLICA_START_S
 from coe.project.check.fleet_notes import cost_ceiling_line
-from coe.project.local_plan import is_local
 from coe.router.cold_start import deployments_allowed_at_zero
 from coe.router.scaling import max_replicas, node_bounds, nodes_for_replicas, replica_bounds, work_per_query_s
 from coe.types import Placement, Plan, Profiles, Scaling
