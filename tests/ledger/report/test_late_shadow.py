@@ -104,3 +104,24 @@ def test_fallback_answers_and_audits_without_an_answer_are_left_out() -> None:
     shadow = traffic.judge(traffic.truth)
 
     assert (shadow.queries, shadow.differing, shadow.cascade_correct) == (500, 50, 450)
+
+
+def test_live_queries_get_their_own_accuracy_and_test_queries_count_nowhere() -> None:
+    traffic = Traffic(1000, losses=10, gains=0)
+    sides = ["reference"] * 600 + ["cascade"] * 300 + ["test"] * 100
+    traffic.answers = [answer._replace(side=side) for answer, side in zip(traffic.answers, sides, strict=True)]
+    wrong_live = {f"q{n}": NEITHER for n in range(600, 630)}
+    shadow = traffic.judge(traffic.truth | wrong_live)
+
+    assert (shadow.queries, shadow.differing, shadow.cascade_correct) == (600, 60, 540)
+    sentences = list(shadow_sentences(shadow, shadow_plan(), DELTA))
+    assert "On 300 labeled live queries, the cascade's accuracy is 90.0%." in sentences
+
+
+def test_a_cascade_that_differs_less_than_the_limit_needs_only_more_traffic() -> None:
+    traffic = Traffic(300, losses=3, gains=0)
+    shadow = traffic.judge(traffic.truth)
+    assert "more shadowed queries, but no more labels" in verdict(shadow)
+
+    assert shadow.more_queries is not None
+    assert Traffic(300 + round(1.2 * shadow.more_queries), losses=3, gains=0).judge({}).holds is True

@@ -24,6 +24,7 @@ from coe.errors import Command
 from coe.ledger.report.types import ShadowAccuracy
 from coe.router.audits import audit_dependence
 from coe.types import MISSING_VOTE, Claim, Plan
+from coe.types.decisions import UNCOMPARED_SIDES
 from coe.types.records import Answer, Audit, Record
 from coe.utils.bisection import bisect
 
@@ -87,13 +88,13 @@ class ShadowLabels:
                 self._add(record, cascade_answers.get(record.query_id, []), labels.get(record.query_id))
 
     def _add(self, answer: Answer, cascade_answers: list[int], label: int | None) -> None:
-        if getattr(answer, "side", "") == "cascade":
+        if answer.side == "cascade":
             self._live_labeled += label is not None
             self._live_correct += answer.answer == label
             return
 
         # Test queries and fallback answers are never compared.
-        if getattr(answer, "side", "") not in ("", "reference") or answer.status != "ok":
+        if answer.side in UNCOMPARED_SIDES or answer.status != "ok":
             return
 
         differs = bool(cascade_answers)
@@ -183,8 +184,12 @@ class ShadowLabels:
             return None, None
 
         queries = bisect(is_decided_by_all_labels, least_queries, MAX_FORECAST_QUERIES, atol=1).high
+        more_queries = max(0, math.floor(queries - seen.queries))
+        if more_queries and is_decided(queries, 0):
+            return 0, more_queries
+
         labels = bisect(lambda count: is_decided(queries, count), 0, missing_labels(queries), atol=1).high
-        return math.ceil(labels), max(0, math.floor(queries - seen.queries))
+        return math.ceil(labels), more_queries
 
 
 def is_within(bounds: tuple[float, float], limit: float) -> bool | None:
@@ -275,13 +280,13 @@ def _verdict(shadow: ShadowAccuracy, reference: str) -> str:
         return f"{reason}, so labels cannot decide it {figures}."
 
     more_queries = f"about {_rounded(shadow.more_queries or 1)} more shadowed queries"
-    if shadow.claim == "disagreement":
-        return f"The limit needs {more_queries}, but no labels, to be decided {figures}."
+    if not shadow.more_labels:
+        return f"The limit needs {more_queries}, but no more labels, to be decided {figures}."
 
     rows = "queries" if shadow.claim == "error" else f"rows of {Command('report', '--differing')}"
     wait = f", and wait for {more_queries}" if shadow.more_queries else ""
     return (
-        f"The limit needs about {_rounded(max(1, shadow.more_labels))} more labels to be decided {figures}. "
+        f"The limit needs about {_rounded(shadow.more_labels)} more labels to be decided {figures}. "
         f"Label the earliest {rows} first{wait}."
     )
 
