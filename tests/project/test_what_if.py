@@ -117,6 +117,7 @@ WITH_MIDDLE = {
 }
 WITHOUT_SLO = {key: value for key, value in PROMISE.items() if key != "p99"}
 WITHOUT_LABELS = SEARCHED | {"promise": {"differs": "at most 2% from large", "p99": "2 s", "load": "120/s"}}
+SPIKES = {"file": "traffic.csv", "unit": "count", "peak": "1200/s"}
 AT_THE_EDGE = {
     "machines": [{T4: {"usd_per_hour": 0.45, "site": "edge"}}, {L4: {"usd_per_hour": 0.72, "site": "cloud"}}]
 }
@@ -142,6 +143,7 @@ KEY_EDITS = [
     ("mistakes", {"yes": {"no": "5 USD"}}, SEARCHED | {"prevalence": {"yes": "49%"}}),
     ("data", "fewer.csv", {}),
     ("promise.accuracy", "within 15% of large", SEARCHED),
+    ("promise.at_peak", "15%", SEARCHED | {"promise": PROMISE | {"load": SPIKES}}),
     ("promise.budget", "100000 USD/month", SEARCHED),
     ("promise.each_class", "within 0.5 points", SEARCHED),
     ("promise.confidence", "99.99%", SEARCHED | {"promise": PROMISE | {"load": "5000/s"}}),
@@ -171,6 +173,9 @@ def decisions(plan):
 def test_a_what_if_of_any_other_key_forecasts_the_plan_of_the_edited_file(tmp_path, key, value, others):
     folder = write_project(tmp_path / "now", {"small": 0.3, "middle": 0.15, "large": 0.05}, **SETTINGS)
     (folder / "fewer.csv").write_text("".join((folder / "rows.csv").read_text().splitlines(keepends=True)[:2000]))
+    counts = (f"2026-01-{1 + hour // 24:02}T{hour % 24:02}:00Z,{300 if hour % 24 else 1000}\n" for hour in range(144))
+    (folder / "traffic.csv").write_text("time,requests\n" + "".join(counts))
+
     models = {name: f"noisy_models:{name}" for name in ("small", "large")}
     project = rewrite(folder, {"models": models} | others)
 
