@@ -2,6 +2,7 @@
 
 from __future__ import annotations
 
+import math
 from collections.abc import Iterator, Sequence
 from typing import Any, Literal
 
@@ -51,12 +52,13 @@ def explain_answer(
 
         members = cascade.tiers[number].members
         outcome = _outcome(number, tier, answer)
+        score = answer.score if outcome == "answered" else tier.score
         explained.append(
             TierExplanation(
                 tier=number + 1,
                 rule=_rule(cascade, number, reduced),
                 votes=[_named(model, vote, classes) for model, vote in zip(members, tier.votes, strict=True)],
-                score=answer.score if outcome == "answered" else tier.score,
+                score=score if score is not None and math.isfinite(score) else None,
                 outcome=outcome,
             )
         )

@@ -81,6 +81,9 @@ def test_the_tip_is_free_and_the_key_then_saves_about_that(checked, folder, caps
 @pytest.mark.slow
 def test_another_shape_of_the_load_spends_no_error_budget(folder):
     edit(folder, {"at_peak": "15%"}).cascades()
+    what_if = edit(folder, {"at_peak": None}).plan(what_if={"at_peak": "15%"})
+    assert monthly(what_if).usd == monthly(edit(folder, {"at_peak": "15%"}).plan()).usd
+
     project = edit(folder, {"load": {"mean": "300/s", "peak": "900/s"}})
     assert any(cascade.borderline for cascade in project.cascades())
     assert attempts(project) == 2

@@ -198,9 +198,9 @@ NOT_PLANNED = {"name", "answer_cache"} | {
 """The keys that only the service or a job reads."""
 FOR_OTHER_PROJECTS = {
     *("multi_label", "moderation", "long_texts", "preprocessing", "share_replicas", "service.request_format"),
-    *("routes", "traffic", "students", "service.host", "service.access"),
+    *("routes", "traffic", "students", "service.host", "service.access", "promise.at_peak"),
 }
-"""The keys without a case. They need texts, images, LLMs, students, or a fleet that more routers make cheaper."""
+"""The keys without a case. They need texts, images, LLMs, students, a trace, or a fleet that more routers make cheaper."""
 
 
 def test_every_key_that_affects_the_plan_has_a_case():

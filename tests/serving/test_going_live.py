@@ -27,6 +27,7 @@ NODE_TYPE = "c7i.2xlarge"
 LARGE_S = 0.04
 SLO_S = 2.0
 PEAK_PER_S = 130
+BURST_S = 6
 
 RNG = np.random.default_rng(0)
 CONFIDENCE = RNG.random(12_000)
@@ -160,16 +161,17 @@ def test_a_burst_that_one_threshold_rejects_is_answered_in_time(tmp_path, cluste
     # The same two replicas, planned for the load that they carry with one threshold.
     shop = Shop(tmp_path, cluster, promise=promise | {"load": "50/s"}, placement=placement)
     shop.serve()
-    before = asyncio.run(send_phases(shop.url, [(8, PEAK_PER_S)]))
+    before = asyncio.run(send_phases(shop.url, [(BURST_S, PEAK_PER_S)]))
 
     shop.edit(promise=promise | {"at_peak": "8%"})
     shop.serve()
     wait_until(lambda: "borderline" in shop.cascade())
-    after = asyncio.run(send_phases(shop.url, [(100, 45), (8, PEAK_PER_S)]))
+    after = asyncio.run(send_phases(shop.url, [(130, 35), (BURST_S, PEAK_PER_S)]))
     time.sleep(2)
 
     assert Counter(status for status, _, _ in before)[503] > 50
-    assert {status for status, _, _ in after} == {200}
+    failed = [(number, body) for number, (status, _, body) in enumerate(after) if status != 200]
+    assert not failed, (len(failed), failed[0], failed[-1], shop.coe("report"))
     assert np.quantile([seconds for _, seconds, _ in after], 0.99) < SLO_S
 
     answers = [body["answers"][0] for _, _, body in after]
