@@ -200,7 +200,7 @@ FOR_OTHER_PROJECTS = {
     *("multi_label", "moderation", "long_texts", "preprocessing", "share_replicas", "service.request_format"),
     *("routes", "traffic", "students", "service.host", "service.access", "promise.at_peak"),
 }
-"""The keys without a case. They need texts, images, LLMs, students, a trace, or a fleet that more routers make cheaper."""
+"""The keys without a case. They need texts, images, LLMs, students, a trace, or a fleet that gains from routers."""
 
 
 def test_every_key_that_affects_the_plan_has_a_case():
