@@ -108,3 +108,24 @@ def test_certificates_are_rarely_false():
     assert wrong <= 1
     assert certified == 30
     assert naive_wrong > 5
+
+
+def test_a_rung_is_dropped_if_only_a_class_exceeds_the_limit_at_a_peak(ladder):
+    cascades, _ = ladder
+    table = factories.table(n=4000, members=("middle", "large"))
+    front = search(table, {"middle": 1.0, "large": 30.0}, "large", 0.04, 0.05, max_class_loss={"class-0": 0.03})
+
+    def bounds(peak_epsilon):
+        return [step.bounds for step in certify_ladder(front, cascades[::3], table, peak_epsilon, Looks()).rungs]
+
+    unlimited = bounds(1.0)
+    assert any(overall <= 3 < of_class for overall, of_class in unlimited)
+    assert bounds(0.12) == [pair for pair in unlimited if max(pair) <= 3]
+
+
+def test_the_accuracy_of_a_pair_is_that_of_its_mixture(ladder):
+    cascade = borderline_cascades(ladder[1], DAY)[-1]
+    strict, loose = (route(each, SAMPLE).answer == SAMPLE.labels for each in (cascade.off_peak, cascade.at_peak))
+    gained = loose.mean() - strict.mean()
+
+    assert cascade.borderline.accuracy == pytest.approx(strict.mean() + cascade.borderline.credit * gained)

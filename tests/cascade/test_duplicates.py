@@ -45,3 +45,22 @@ def test_rows_of_the_search_cannot_certify():
 
     with pytest.raises(InvalidInput, match="search"):
         coe.certify(front, leaked)
+
+
+def test_duplicates_that_bring_the_loss_within_a_certificates_margin_need_a_decision():
+    with pytest.raises(InvalidInput, match=r"1.8% with their 40 duplicates"):
+        certified(log([0] * 40))
+
+
+def test_frequent_gains_offset_frequent_losses_only_in_a_claim_of_excess():
+    rows = np.concatenate([np.arange(DISTINCT), [0] * 500, [15] * 500])
+    labels = rows % 2
+    answers = {"small": labels ^ (rows < 15), "large": labels ^ (rows == 15)}
+    predictions = coe.predictions(answers, labels, rows)
+
+    def certify(claim):
+        return coe.certify(coe.search(predictions, COSTS, reference="large", max_loss=0.02, claim=claim), predictions)
+
+    assert certify("excess").members == ("small",)
+    with pytest.raises(InvalidInput, match="duplicates"):
+        certify("loss")

@@ -5,7 +5,7 @@ from __future__ import annotations
 import numpy as np
 import pytest
 
-from coe.cascade.paired_sequence import PairedOutcomes
+from coe.cascade.paired_sequence import _STAKES, PairedOutcomes
 
 DELTA = 0.2
 LOOKS = np.unique(np.geomspace(20, 20_000, 15).astype(int))
@@ -63,3 +63,11 @@ def test_missing_labels_allow_for_whatever_they_are(losses: int, gains: int) -> 
 
 def test_no_queries_bound_nothing() -> None:
     assert PairedOutcomes(0, 0).interval(DELTA) == (-1.0, 1.0)
+
+
+def test_each_bound_spends_half_of_the_error_probability() -> None:
+    low, high = PairedOutcomes(queries=100, losses=0).interval(DELTA)
+    capital = np.mean((1 + _STAKES * high / (1 - high)) ** 100)
+
+    assert 1 / capital == pytest.approx(DELTA / 2, rel=1e-3)
+    assert low == -high

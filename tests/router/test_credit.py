@@ -8,16 +8,19 @@ from hypothesis import given
 from hypothesis import strategies as st
 
 from coe.cascade.evaluate import route
+from coe.ledger.report.decisions import decisions_of
 from coe.ledger.report.sums.audits import audited, audited_by_hour
 from coe.ledger.summing import Tally
 from coe.placement.simulator.arrivals import poisson, stream
 from coe.placement.simulator.compiled_run import records_of, run_compiled
 from coe.placement.simulator.router_run import run_routers
+from coe.router.audit_queue import AuditQueue
 from coe.router.credit import Credit, answers_early
 from coe.serving.http.protocol import answer_headers, marks
 from coe.types import Audits
 from coe.types.cascades import Borderline
-from coe.types.records import Answer
+from coe.types.decisions import borderline_key
+from coe.types.records import Answer, Audit, Auditing
 from tests.support import factories
 from tests.support.core_case import Service
 from tests.support.plan_case import planned
@@ -129,3 +132,44 @@ def test_audits_measure_the_certified_mixture_although_no_credit_is_used(plan):
 def test_a_peak_raises_no_drift_alert(plan):
     results, mixture = audits_of(plan, (60, 0.2), (8, 1))
     assert all(figures.drift_since_s is None and figures.low <= mixture <= figures.high for figures in results)
+
+
+def test_borderline_queries_are_audited_at_the_credit_although_all_escalate(plan):
+    audits = Audits(share=1.0, usd_per_hour=100, alarm_above=0.5)
+    records = run_routers(plan, factories.profiles(), TABLE, traffic(plan, (10, 0.1)), audits=audits).records
+    escalated = {answer.query_id for answer in answers_in(records) if answer.borderline == "escalated"}
+    compared = {record.query_id for record in records if isinstance(record, Audit)}
+
+    assert len(escalated & compared) / len(escalated) == pytest.approx(0.4, abs=0.12)
+
+
+def test_borderline_queries_count_as_early_at_the_credit_whatever_became_of_them(plan):
+    kinds = [(0, ""), (1, ""), (0, "answered"), (1, "escalated")]
+    records = [Auditing(0.0, 1.0, 1.0, 0.05, 0.5)]
+    for at_s, (tier, borderline) in enumerate(kinds * 26):
+        records.append(Answer(f"q{at_s}", at_s, at_s + 0.1, tier, 0, 1.0, False, borderline=borderline))
+    records.append(Audit("q0", 0, 0, 0, 0.1, 200.0, "same"))
+    tally = Tally()
+    tally.add(records)
+
+    for figures in (audited(plan.cascade, records, 0.0), audited_by_hour(plan.cascade, tally.hours, 0.0)):
+        assert figures.early == pytest.approx(0.25 + 0.4 * 0.5, abs=0.01)
+
+
+def test_every_borderline_query_earns_credit_in_the_report(plan):
+    counts = Counter({borderline_key("answered"): 10, borderline_key("escalated"): 40})
+    credit = decisions_of(plan, counts).credit
+
+    assert (credit.borderline, credit.answered, credit.earned) == (50, 10, 20)
+
+
+def test_no_credit_is_used_while_tighten_withholds_answers(plan, monkeypatch):
+    def answered():
+        audits = Audits(share=0.01, usd_per_hour=100, alarm_above=0.5)
+        records = run_routers(plan, factories.profiles(), TABLE, traffic(plan, (0.5, 2)), audits=audits).records
+        return sum(answer.borderline == "answered" for answer in answers_in(records))
+
+    assert answered() > 0
+
+    monkeypatch.setattr(AuditQueue, "is_withholding", True)
+    assert answered() == 0

@@ -14,12 +14,13 @@ from coe.cascade.in_process import CascadeRun
 from coe.ledger import LedgerReader
 from coe.ledger.report.decisions import decisions_of, dissent_sentences
 from coe.ledger.writing import write_ledger
+from coe.router.trail import BatchVotes, Step, votes_text
 from coe.serving.http.parsed_items import ParsedItems
 from coe.serving.http.predict_api import Predictions, response_body
-from coe.types import Cascade, Tier
+from coe.types import MISSING_VOTE, Cascade, Tier
 from coe.types.decisions import count_decisions
 from coe.types.records import Answer
-from coe.types.votes import parse_votes
+from coe.types.votes import ESCALATED, parse_votes, tier_text
 from tests.support import factories
 from tests.support.core_case import CASCADE, TABLE, Service, fails, items
 from tests.support.plan_case import planned
@@ -172,3 +173,28 @@ def test_the_faults_in_a_ledger_without_votes_keep_their_meaning(tmp_path):
     expected = [("", "", ""), ("", "small", ""), ("", "", "model_hung:large")]
     assert [(answer.votes, answer.without, answer.cause) for answer in answers] == expected
     assert list(LedgerReader(tmp_path / "old.jsonl").answers_to("lost")) == answers[2:]
+
+
+def test_a_score_just_below_its_threshold_is_not_rounded_up_to_it():
+    (tier,) = parse_votes(tier_text(["0:80"], ESCALATED, 0.79999))
+    assert tier.score == 0.7999
+
+
+def test_the_vote_of_a_model_that_is_down_is_lost():
+    answers = np.array([[0, MISSING_VOTE, MISSING_VOTE]])
+    batch = BatchVotes(answers, np.full((1, 3, 2), 0.5), failed=np.zeros((1, 3), dtype=bool), members=3, late={})
+
+    (tier,) = parse_votes(votes_text([Step(0, batch, row=0, columns=[0, 2], score=1.0)]))
+
+    assert [vote.missing for vote in tier.votes] == [None, "lost", "not awaited"]
+
+
+def test_each_side_of_a_live_share_has_its_own_mean_latency():
+    plan = planned(CASCADE)
+    live = plan.model_copy(update={"cascade": CASCADE.model_copy(update={"shadow_of": "large", "live_share": 0.5})})
+    latencies_s = [("cascade", 0.01), ("cascade", 0.03), ("reference", 0.25)]
+    answers = [Answer("q", 5.0, 5.0 + latency_s, 1, 0, 1.0, False, side=side) for side, latency_s in latencies_s]
+
+    decisions = decisions_of(live, count_decisions(answers))
+
+    assert (decisions.cascade.mean_latency_s, decisions.reference.mean_latency_s) == pytest.approx((0.02, 0.25))

@@ -108,3 +108,16 @@ def test_the_plan_in_a_stored_serve_config_is_migrated():
     (application,) = yaml.safe_load((stored / "serve.yaml").read_text())["applications"]
 
     assert CascadeArgs.model_validate(application["args"]).plan == files.read(stored / "plan.yaml", Plan)
+
+
+def test_a_changed_model_restarts_its_own_replicas(monkeypatch):
+    facts = []
+    monkeypatch.setattr(app, "versioned", lambda deployment, *read: facts.append((deployment.name, read)) or deployment)
+    plan = planned()
+    changed = plan.pool.member("small").model_copy(update={"options": {"revision": "2"}})
+    members = tuple(changed if member.name == "small" else member for member in plan.pool.members)
+
+    deployments(plan)
+    deployments(plan.model_copy(update={"pool": plan.pool.model_copy(update={"members": members})}))
+
+    assert {name.partition("@")[0] for name, read in facts if facts.count((name, read)) == 1} == {"small"}

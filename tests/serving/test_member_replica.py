@@ -216,3 +216,12 @@ def test_a_hosted_model_may_send_all_items_of_all_its_batches_at_once(models, tm
 
     assert [(model.options, model.folder) for model in models] == [({"max_concurrency": requests}, tmp_path)]
     assert (reply.busy_s, reply.fee_usd) == (0.0, pytest.approx(0.03))
+
+
+def test_a_call_may_take_a_multiple_of_a_planned_batch_that_exceeds_the_slo(start, monkeypatch):
+    monkeypatch.setattr(member, "Watchdog", create := mock.Mock(wraps=watchdog.Watchdog))
+
+    start(expected_busy_s=40.0)
+
+    (expected_s,) = create.call_args.args
+    assert expected_s >= 40

@@ -493,3 +493,14 @@ def test_a_smaller_plan_is_proposed_only_for_live_traffic_that_met_its_slo(is_be
         summarise(plan, case.records(), bench=case.bench() if is_bench else None)
 
     assert verdict.call_args.kwargs == {"may_shrink": may_shrink}
+
+
+def test_a_pause_between_ledgers_is_not_time_in_service() -> None:
+    plan = case.plan()
+    totals = gather(plan, case.records())
+
+    whole = summarised(plan, totals)
+    paused = summarised(plan, totals, paused_s=whole.window.seconds / 2)
+
+    assert paused.window.seconds == pytest.approx(whole.window.seconds / 2)
+    assert paused.served.rate_per_s == pytest.approx(2 * whole.served.rate_per_s)

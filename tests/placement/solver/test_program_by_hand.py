@@ -9,6 +9,7 @@ from coe.errors import Unavailable
 from coe.placement.solver import milp
 from coe.placement.solver.columns import Column
 from coe.placement.solver.milp import Program
+from coe.placement.solver.pins import Pin
 from coe.placement.solver.problem import PlacementProblem
 from coe.placement.solver.regions import root_region
 from tests.support import factories
@@ -201,3 +202,8 @@ def test_an_unused_node_type_does_not_free_the_next_from_having_one_share():
     shares = column(), column(per_s=(4.0,), share=0.5), column(per_s=(14.0,), member="other", share=0.5)
 
     assert cheapest(unused, *shares, demand_per_s=14.0, has_one_share=True).usd_per_hour == pytest.approx(3)
+
+
+def test_pinned_replicas_are_not_exceeded_to_meet_the_demand():
+    assert cheapest(column(T4), counted=(Pin("m", frozenset({"t4"}), replicas=4, share=1.0),)).replicas == {0: 4}
+    assert cheapest(column(T4), counted=(Pin("m", frozenset({"t4"}), replicas=3, share=1.0),)) is None
