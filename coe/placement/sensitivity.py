@@ -114,22 +114,27 @@ class _CostCurve:
         request = self._request.at_load(factor * self._request.workload.rate_per_s)
 
         # Copies of the planned fleet carry any load, unless a quota prevents them.
+        costs = []
         if all(offer.max_nodes is None for offer in request.prices.offers):
             copies_usd_per_hour = math.ceil(factor) * self._planned_usd_per_hour
-            if factor > 1 and not request.has_details and not _has_shared_limits(request):
-                return copies_usd_per_hour
+            if factor > 1 and not _has_shared_limits(request):
+                if not request.has_details:
+                    return copies_usd_per_hour
+                costs.append(copies_usd_per_hour)
 
             request = request.within_budget(copies_usd_per_hour)
             if factor < 1 and self._smallest is not None:
                 request = request.within_budget(self._smallest.usd_per_hour)
 
-        requests = [replace(request, effort=effort) for effort in _efforts(request, factor, is_exact)]
+        efforts = _efforts(request, factor, is_exact, has_whole_copies=bool(costs) and factor.is_integer())
+        requests = [replace(request, effort=effort) for effort in efforts]
         if factor < 1 and self._smallest is not None:
             placed: PlacedCandidate | None = cheaper_fleet(requests[0], self._smallest)
         else:
             placed = next(filter(None, (cheapest_fleet(attempt).best for attempt in requests)), None)
 
-        costs = [] if placed is None else [placed.allocation_usd_per_hour]
+        if placed is not None:
+            costs.append(placed.allocation_usd_per_hour)
         if factor < 1:
             self._smallest = placed
             costs.append(self._planned_usd_per_hour)
@@ -145,15 +150,17 @@ def _calls_hosted_model(request: PlanRequest) -> bool:
     return not hosted_model_names(request.pool, request.prices).keys().isdisjoint(request.cascades[0].members)
 
 
-def _efforts(request: PlanRequest, factor: float, is_exact: bool) -> list[Effort]:
-    """Return the efforts to try in turn. Simulating a far higher load would take too long."""
+def _efforts(request: PlanRequest, factor: float, is_exact: bool, *, has_whole_copies: bool) -> list[Effort]:
+    """Return the efforts to try in turn. A far higher load takes minutes to simulate, so that is the last resort."""
     if not request.is_simulated:
         return [Effort.BOUND]
     if is_exact:
         return [request.effort]
 
     is_near = factor < 1 or (factor < LOAD_FACTORS[-1] and request.workload.rate_per_s <= _MAX_SIMULATED_PER_S)
-    return [Effort.QUICK] if is_near else [Effort.ROUGH, Effort.QUICK]
+    if is_near:
+        return [Effort.QUICK]
+    return [Effort.ROUGH] if has_whole_copies else [Effort.ROUGH, Effort.QUICK]
 
 
 def _relaxations(best: PlacedCandidate, problem: PlacementProblem) -> Iterator[_Relaxation]:

@@ -4,11 +4,14 @@ from __future__ import annotations
 
 import re
 from functools import partial
+from types import SimpleNamespace
 
 import pytest
 
+from coe.placement import sensitivity
 from coe.placement.diff import diff, format_diff
-from coe.types import Cascade, LoadPoint, Tier
+from coe.placement.effort import Effort
+from coe.types import Cascade, LoadPoint, Prices, Tier
 from coe.types.plans import break_even
 from tests.support import factories, plan_case
 from tests.support.plan_case import place
@@ -42,6 +45,25 @@ def test_load_points_match_the_plans_at_those_loads() -> None:
         assert point.cascade_usd_per_hour == pytest.approx(replanned.cost.usd_per_hour_allocation, abs=1e-5)
         assert replanned.baseline is not None
         assert point.single_usd_per_hour == pytest.approx(replanned.baseline.cost.usd_per_hour_allocation, abs=1e-5)
+
+
+def test_copies_of_the_fleet_replace_a_simulation_of_ten_times_the_load(monkeypatch) -> None:
+    tried = set()
+
+    def find_nothing(request):
+        tried.add((request.workload.rate_per_s, request.effort))
+        return SimpleNamespace(best=None)
+
+    prices = Prices(offers=(factories.offer(quota=None),))
+    plan = make_plan(prices=prices)
+    request = plan_case.request_for(plan, TABLE, factories.profiles(), prices)
+
+    monkeypatch.setattr(sensitivity, "cheapest_fleet", find_nothing)
+    tenfold = sensitivity.cost_at_other_loads(plan, request)[-1]
+
+    assert {effort for rate_per_s, effort in tried if rate_per_s == 1000} == {Effort.ROUGH}
+    assert tenfold.cascade_usd_per_hour == pytest.approx(10 * plan.cost.usd_per_hour_allocation)
+    assert tenfold.single_usd_per_hour == pytest.approx(10 * plan.baseline.cost.usd_per_hour_allocation)
 
 
 @pytest.mark.parametrize(
