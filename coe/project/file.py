@@ -434,7 +434,7 @@ class ProjectFile(FrozenModel):
     answer_cache: AnswerCacheLimits = AnswerCacheLimits()
     """Limits on the answers of hosted models that `coe score` stores for later jobs."""
     most_tiers: Literal[2, 3] = 2
-    """Maximum number of tiers in the search."""
+    """Maximum number of tiers in the exhaustive search. A pooled cascade may call up to four models in turn."""
 
     @property
     def is_label_free(self) -> bool:
