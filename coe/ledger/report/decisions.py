@@ -132,7 +132,7 @@ def decision_sentences(plan: Plan, decisions: Decisions | None) -> Iterator[str]
 
     if (credit := decisions.credit) is not None:
         saved = credit.saved_usd_per_month
-        saving = "" if saved is None else f" The smaller fleet saves about {dollars(saved)} a month."
+        saving = f" The smaller fleet saves about {dollars(saved)} a month." if saved else ""
         yield (
             f"Peaks: {credit.answered:,} of {credit.borderline:,} borderline queries were answered early, on a credit "
             f"of {int(credit.earned):,}.{saving}"
