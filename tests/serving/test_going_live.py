@@ -24,10 +24,9 @@ from tests.support.stock_cluster import HTTP_OPTIONS, stock_cluster
 pytestmark = [pytest.mark.serving, pytest.mark.long]
 
 NODE_TYPE = "c7i.2xlarge"
-LARGE_S = 0.04
 SLO_S = 2.0
-PEAK_PER_S = 130
-BURST_S = 6
+PEAK_PER_S = 65
+BURST_S = 8
 
 RNG = np.random.default_rng(0)
 CONFIDENCE = RNG.random(12_000)
@@ -42,17 +41,17 @@ def cluster():
 
 
 class Shop:
-    """A project whose large model takes `LARGE_S` for each query once it is served."""
+    """A project whose large model takes `large_s` for each query once it is served."""
 
-    def __init__(self, folder, cluster, **settings):
+    def __init__(self, folder, cluster, large_s=0.04, **settings):
         self.folder, self.cluster, self.port = folder, cluster, free_port()
         self.url = f"http://127.0.0.1:{self.port}"
 
         write_project(folder, ROWS[:8000], np.tile([*[200.0] * 47, 1000.0], 3), 2)
-        delay = f"def large(rows):\n    time.sleep({LARGE_S} * len(rows) * ray.is_initialized() * (len(rows) < 5))\n"
+        delay = f"def large(rows):\n    time.sleep({large_s} * len(rows) * ray.is_initialized() * (len(rows) < 5))\n"
         (folder / "models.py").write_text("import time, ray\n" + MODELS.replace("def large(rows):\n", delay))
 
-        timings = {"small": {"core": {1: "0.2 ms", 64: "1 ms"}}, "large": {"core": {1: f"{LARGE_S} s"}}}
+        timings = {"small": {"core": {1: "0.2 ms", 64: "1 ms"}}, "large": {"core": {1: f"{large_s} s"}}}
         self.edit(machines=[f"aws/{NODE_TYPE}"], timings=timings, service={"port": self.port}, **settings)
 
         application = {"name": "shop", "import_path": "coe.serve:app", "args": {"project": str(folder)}}
@@ -159,14 +158,14 @@ def test_a_burst_that_one_threshold_rejects_is_answered_in_time(tmp_path, cluste
     placement = {"large": {"machine": f"aws/{NODE_TYPE}", "replicas": 2, "share": 1}}
 
     # The same two replicas, planned for the load that they carry with one threshold.
-    shop = Shop(tmp_path, cluster, promise=promise | {"load": "50/s"}, placement=placement)
+    shop = Shop(tmp_path, cluster, large_s=0.08, promise=promise | {"load": "25/s"}, placement=placement)
     shop.serve()
     before = asyncio.run(send_phases(shop.url, [(BURST_S, PEAK_PER_S)]))
 
     shop.edit(promise=promise | {"at_peak": "8%"})
     shop.serve()
     wait_until(lambda: "borderline" in shop.cascade())
-    after = asyncio.run(send_phases(shop.url, [(130, 35), (BURST_S, PEAK_PER_S)]))
+    after = asyncio.run(send_phases(shop.url, [(130, 17), (BURST_S, PEAK_PER_S)]))
     time.sleep(2)
 
     assert Counter(status for status, _, _ in before)[503] > 50
