@@ -198,7 +198,7 @@ NOT_PLANNED = {"name", "answer_cache"} | {
 """The keys that only the service or a job reads."""
 FOR_OTHER_PROJECTS = {
     *("multi_label", "moderation", "long_texts", "preprocessing", "share_replicas", "service.request_format"),
-    *("routes", "traffic", "students", "service.host", "service.access", "promise.at_peak"),
+    *("routes", "traffic", "students", "service.host", "service.access"),
 }
 """The keys without a case. They need texts, images, LLMs, students, a trace, or a fleet that gains from routers."""
 
