@@ -28,7 +28,7 @@ from coe.utils.moved_modules import install
 
 install()
 
-__version__ = "0.11.0"
+__version__ = "0.12.0"
 
 if TYPE_CHECKING:
     from coe.api import Project

@@ -1,4 +1,4 @@
-# Written by coe from plan 1638a244ddde (digits): network and permissions for the cluster's nodes
+# Written by coe from plan 1b04c2161969 (digits): network and permissions for the cluster's nodes
 Parameters:
   From:
     Type: String

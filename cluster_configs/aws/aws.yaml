@@ -1,4 +1,4 @@
-# Written by coe from plan 1638a244ddde (digits): Ray cluster launcher config for ray up
+# Written by coe from plan 1b04c2161969 (digits): Ray cluster launcher config for ray up
 # Rents 1 x g4dn.xlarge, 1 x g6.xlarge: $1.331 per hour, excluding disks and network traffic.
 # Prices: AWS us-east-1 on-demand list (github.com/aws/karpenter-provider-aws@1d92708, zz_generated.pricing_aws.go) (2026-07-20)
 # Run these commands in this folder, which is copied to every node:
@@ -128,7 +128,7 @@ initialization_commands:
 setup_commands:
 - command -v g++ || (sudo apt-get update && sudo apt-get install -y --no-install-recommends g++)
 - pip install --no-cache-dir -r /home/ray/deploy/requirements.txt
-- pip install --no-index --no-deps /home/ray/deploy/wheels/coe-0.11.0-py3-none-any.whl
+- pip install --no-index --no-deps /home/ray/deploy/wheels/coe-0.12.0-py3-none-any.whl
 head_setup_commands:
 - pip install 'boto3>=1.4.8'
 worker_setup_commands: []

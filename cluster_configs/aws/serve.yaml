@@ -1,7 +1,7 @@
-# Written by coe from plan 1638a244ddde (digits): Ray Serve config for serve run and serve deploy
+# Written by coe from plan 1b04c2161969 (digits): Ray Serve config for serve run and serve deploy
 # logistic + conv + recurrent, then large: $1.331 per hour at 60 queries/s.
 # Prices: AWS us-east-1 on-demand list (github.com/aws/karpenter-provider-aws@1d92708, zz_generated.pricing_aws.go) (2026-07-20)
-# Plan: 1638a244ddde68d2dde6e513e5eecabcb82b30ea14bafffa8820128cb592d219
+# Plan: 1b04c2161969174de68ef82c6a8cc63d74be88d77adc18f667d77484412c9bb6
 # Run it with: serve run serve.yaml
 # This stops all applications deployed from another config file, including other users'. `coe up` does not.
 # The cluster needs these nodes, identified by their GPUs and CPUs or by the label coe.dev/node-type=<node type>:
@@ -59,20 +59,20 @@ applications:
           level: 0.034999999999999996
           items: 640
           losses: 4
-          gains: 1
-          upper_bound: 0.015145373993388873
+          gains: 2
+          upper_bound: 0.015147472235642015
           method: Learn-then-Test in a fixed order, exact paired (Berger-Boos)
           split: certification
-          data_fingerprint: cbf97d9a37f489e8987b180ccbd012f67c06c77c590c28b2d2ac5744477991e6
+          data_fingerprint: dadf4bbc6f60738de4cb6bb496c7d4d74ad8b881027696e9a2304e5bf9ff341c
           cascade_fingerprint: 564f66b787a56a436f5f5d7c1fdfe0469aaa8ca577cc6d455281d3783c5be10f
           looks:
             kind: looks
             version: 1
-            questions: [94fcfb74326f1327]
+            questions: [b9d1b58a8732e4d6]
         compared:
           reference: large
           accuracy: 0.9859375
-          reference_accuracy: 0.990625
+          reference_accuracy: 0.9890625
           answered_early: 0.8546875
           cost_per_1k: 1.0865630937349687e-05
           reference_cost_per_1k: 4.665814814814814e-05
@@ -111,10 +111,10 @@ applications:
           recurrent: 1.0
           large: 0.1453125
       scales:
-      - slope: 2.378087648887524
-        shifts: [0.4721205801197993, 0.5017828436894629, 0.13878600229384522, -0.28092406606691345, -0.43150189340604345,
-          0.4903823030618045, -0.31098268718564226, -0.050622984779607624, -0.6876515200591669, 0.1586114223324617]
-      - slope: 2.1711096997320443
+      - slope: 2.37867117208684
+        shifts: [0.4722563634257583, 0.4964145910275035, 0.13786927029083076, -0.2775662145046579, -0.427913118722679,
+          0.4879073505964221, -0.3084974602997431, -0.052735422377138894, -0.6863495872372358, 0.15861422780093562]
+      - slope: 2.1760561100489513
         shifts: []
       pool:
         kind: pool
@@ -130,28 +130,28 @@ applications:
           weights: logistic.skops
           options: {}
           description: ''
-          sha256: 8550a52b92308ecb29e89a3f7bbf3b70a358d4500594e94c81bcca69fb151719
+          sha256: 943268536bae3dacea069831fb2327220aec13ec82c0dca239cca7edf9a5bef4
         - name: conv
           runner: torch
           model: models:conv
           weights: conv.safetensors
           options: {}
           description: ''
-          sha256: 926425c59e370af8745028bd3c74a1d34422eb3cbd05f733dc0d437d9f40f29c
+          sha256: f7bcba085457582d0c87ebfb3a91ce425ebd35e34c4844da91b65443fbd925d5
         - name: recurrent
           runner: torch
           model: models:recurrent
           weights: recurrent.safetensors
           options: {}
           description: ''
-          sha256: d09dfae18a75173717686194238f00c7369f49b033312627c89e304420ffb0b0
+          sha256: 0b9d54eea4a9fb50df36b4e53ee1aa9e53e38759e47affbeacb9b29d8f7f11b4
         - name: large
           runner: torch
           model: models:large
           weights: large.safetensors
           options: {}
           description: ''
-          sha256: bad0a4c13532e85d135e43771fec1bf60d5e116f18dc16b3ceb0d57ce598c010
+          sha256: ec078a7047652363bb568aa3bfaee793da24e99ad07498425fc7e78183ccaf15
       placements:
       - member: logistic
         node_type: g6.xlarge
@@ -209,7 +209,7 @@ applications:
           - members: [conv, recurrent]
             rule: both
             quorum: 2
-            threshold: 0.6192847341299057
+            threshold: 0.6192848831415176
             carry: 0
             dispatch: parallel
           - members: [large]
@@ -225,16 +225,16 @@ applications:
             level: 0.034999999999999996
             items: 640
             losses: 5
-            gains: 1
-            upper_bound: 0.015414208184992405
+            gains: 2
+            upper_bound: 0.015149089584937691
             method: Learn-then-Test in a fixed order, exact paired (Berger-Boos)
             split: certification
-            data_fingerprint: 251ea476a6f01ea330b47bbfbc5bb1a3a0f0f2f9311015d73bb47d4a2ad7dedf
-            cascade_fingerprint: 0e872a86686b74ed172d5fb67d593202ad563cf869b6f69d911c10cb37e6476f
+            data_fingerprint: bfe5c0b47876e8031f3cb18dbadc559ba007aeeddadf928397d82d94a546c0b9
+            cascade_fingerprint: 9d9927fc5ad18fb8a00258bb0124bd80075b5f56ee589bd21c5361a185f4a360
             looks:
               kind: looks
               version: 1
-              questions: [94fcfb74326f1327]
+              questions: [b9d1b58a8732e4d6]
           chosen_on: []
         escalated: 0.1484375
         bottleneck: large
@@ -248,7 +248,7 @@ applications:
           - members: [logistic, recurrent]
             rule: both
             quorum: 2
-            threshold: 0.6395223960280418
+            threshold: 0.6394209861755371
             carry: 0
             dispatch: parallel
           - members: [large]
@@ -268,12 +268,12 @@ applications:
             upper_bound: 0.015148415047179339
             method: Learn-then-Test in a fixed order, exact paired (Berger-Boos)
             split: certification
-            data_fingerprint: e9bd1ed7e9258d83bb527a9e0a25139a6a9e67004766fd0aef05af9ad4f95d29
-            cascade_fingerprint: c8457efc2142180ac7b072f6a82adf54d2f1791ff4a82f4617c1afcc835d7327
+            data_fingerprint: 5fed8b6873277fcca87da72b957265ebe27daea8b5c130755c4ed5f8b6ef3f01
+            cascade_fingerprint: 2d5939b256f41afc6f290ca8c3be00fed701f21ff66a3871b89473d3590ba664
             looks:
               kind: looks
               version: 1
-              questions: [94fcfb74326f1327]
+              questions: [b9d1b58a8732e4d6]
           chosen_on: []
         escalated: 0.1484375
         bottleneck: large
@@ -287,7 +287,7 @@ applications:
           - members: [logistic, conv]
             rule: both
             quorum: 2
-            threshold: 0.5889648944139481
+            threshold: 0.5916051715612411
             carry: 0
             dispatch: parallel
           - members: [large]
@@ -303,20 +303,20 @@ applications:
             level: 0.034999999999999996
             items: 640
             losses: 4
-            gains: 3
-            upper_bound: 0.015148755781098946
+            gains: 2
+            upper_bound: 0.015147472235642015
             method: Learn-then-Test in a fixed order, exact paired (Berger-Boos)
             split: certification
-            data_fingerprint: eaa29a4bdb87fcf7cfc9e594dd66d71b0b42eb8d74d0a920b886cece70380d7e
-            cascade_fingerprint: 86a9a809d16a580f67c91b312efa5a74300b049b3a233e3be3438c8e8481db7f
+            data_fingerprint: 629b915846c9b8468179988b5b69d619e431e43d24fb9b1c368cc3b0d662aac6
+            cascade_fingerprint: 28e1c45bce02da1cc28b55b6087233c48e66959d463af553167c77dd1d983890
             looks:
               kind: looks
               version: 1
-              questions: [94fcfb74326f1327]
+              questions: [b9d1b58a8732e4d6]
           chosen_on: []
-        escalated: 0.159375
+        escalated: 0.165625
         bottleneck: large
-        utilization: 0.0006498867986351458
+        utilization: 0.0006753725554443671
         fits: true
       router:
         node_type: g4dn.xlarge
@@ -418,14 +418,14 @@ applications:
         member: large
         node_type: g4dn.xlarge
         nodes: 1
-        accuracy: 0.990625
+        accuracy: 0.9890625
         cost:
           usd_per_hour_usage: 0.05141852307692309
           usd_per_hour_allocation: 0.526
           usd_per_1k_usage: 0.00023804871794871798
           usd_per_1k_allocation: 0.002435185185185185
-          usd_per_1k_correct_usage: 0.0002403015449324598
-          usd_per_1k_correct_allocation: 0.002458231101764225
+          usd_per_1k_correct_usage: 0.00024068116822619198
+          usd_per_1k_correct_allocation: 0.0024621145632204087
         note: large alone costs $0.526 per hour (usage cost $0.051). By allocation cost, the cascade costs 153.0%
           MORE; by usage cost, it costs 168.1% MORE. With disks and addresses, it costs 150.9% MORE.
       saving_steps:
@@ -486,12 +486,12 @@ applications:
         is_single: true
         is_chosen: false
       - name: logistic + conv + recurrent, then large
-        accuracy: 0.9818181818181818
+        accuracy: 0.9792207792207792
         usd_per_1k: 1.0865630937349687e-05
         is_single: false
         is_chosen: true
       - name: large
-        accuracy: 0.9844155844155844
+        accuracy: 0.9818181818181818
         usd_per_1k: 4.665814814814814e-05
         is_single: true
         is_chosen: false
@@ -597,22 +597,22 @@ applications:
           high: 0.12797
         - kind: confidence
           classes: [0, 0]
-          below: 0.674
+          below: 0.673
           share: 0.04375
-          low: 0.0225
+          low: 0.02139
           high: 0.0752
         - kind: confidence
           classes: [0, 0]
-          below: 0.844
+          below: 0.845
           share: 0.21406
-          low: 0.15717
+          low: 0.15998
           high: 0.27047
         - kind: confidence
           classes: [0, 0]
           below: 0.933
-          share: 0.42812
-          low: 0.35932
-          high: 0.50663
+          share: 0.42969
+          low: 0.36083
+          high: 0.50349
         - kind: confidence
           classes: [0, 0]
           below: 0.967
@@ -623,9 +623,9 @@ applications:
         27% of the time'
       inputs:
         models: b43c90d5cafae76615fc8f3fde6d4b5311a0ae3152b6449bf31b412e4e4f3068
-        cascades: 9d33879f264da6377565dc14ca505cf4e8d4eb033c118b2f2e1d5eac3c95b02a
-        profiles.yaml: dc76d4f6479b8eb42d69bb1eccec87e0b1e9202eb4b1d77beddddf90f1cc7e51
-        predictions.npz: c531cffa468c96e88c9b9233505299bd61d60a36d437d8934714747807b79134
+        cascades: 9ece72eeeca439193af5fd40e87ff9697f19f74e50443b46803b6e3c3b6fe8a1
+        profiles.yaml: b1247fd1f84b39d851bf3dff20c83a3b2d981f4d9bbab059e07d047371c1586e
+        predictions.npz: edb0bf55c9ae2b226e206e994b0a8d76cdd9a73f189d710686f83e642d194f4e
         prices: 7d900d0ee47e1cfffb58ab9817678f2e58424c1f897e99684f8219cc69a7b050
         promise: e1a73e91de25564fadbdb17813ffb7c402bcfaee227991a669489c363cf906b7
         placement: e849ff4a0b50207c0027f0d79f77342a552f6a13f43690d7cc6450d35c5ca3f9
