@@ -64,9 +64,13 @@ def without_ids(body):
 
 
 def ledger_lines(records, body):
-    """Return the ledger's lines for the items of a response, without their ids and times."""
+    """Return the ledger's lines for the items of a response, without their ids and times.
+
+    Only the answering tier's votes stay, since a tier escalates without awaiting its slower voters.
+    """
     by_id = {record.query_id: record for record in records if isinstance(record, Answer)}
-    return [by_id[answer["id"]]._replace(query_id="", arrival_s=0, done_s=0) for answer in body["answers"]]
+    lines = [by_id[answer["id"]] for answer in body["answers"]]
+    return [line._replace(query_id="", arrival_s=0, done_s=0, votes=line.votes.split("|")[-1]) for line in lines]
 
 
 def items_by_model(records):
