@@ -39,8 +39,20 @@ FILES = [
     Path("coe/ledger/report/pricing/bill.py"),
     Path("coe/deploy/services/service_record.py"),
     Path("coe/project/history.py"),
+    Path("coe/cascade/borderline.py"),
+    Path("coe/cascade/duplicates.py"),
+    Path("coe/cascade/explanation.py"),
+    Path("coe/cascade/paired_sequence.py"),
+    Path("coe/cost/peaks.py"),
+    Path("coe/placement/simulator/memo.py"),
+    Path("coe/project/stages/peak_thresholds.py"),
+    Path("coe/project/what_if/edits.py"),
+    Path("coe/project/what_if/forecast.py"),
+    Path("coe/router/credit.py"),
+    Path("coe/router/shadow.py"),
+    Path("coe/router/trail.py"),
 ]
-"""The four parts of DESIGN.md, the certificate, the bill and the service's record."""
+"""The four parts of DESIGN.md, and the rules behind certificates, bills, peaks, what-ifs and explanations."""
 WORK = Path("build/mutants")
 LIBRARIES = ("numba", "scipy.stats", "scipy.optimize", "pydantic", "hypothesis", "httpx", "ray.serve")
 """They are imported once, and each mutant's process inherits them."""
