@@ -45,6 +45,7 @@ def test_the_credit_by_hand():
     assert affordable_credit(rung(0.4), rung(2.4)) == pytest.approx(0.3)
     assert affordable_credit(rung(0.4, 0.9), rung(2.4, 1.9)) == pytest.approx(0.1), "a class is the tighter limit"
     assert affordable_credit(rung(0.4), rung(0.9)) == 1
+    assert affordable_credit(rung(0.4), rung(0.3)) == 1, "borderline answers may lower a risk"
 
     # The tier has room for 20/s. Of 50/s and three times 5/s that escalate, 30/s and thrice 3/s are borderline.
     load = LoadCurve(np.array([100.0, 10, 10, 10]), 60.0)

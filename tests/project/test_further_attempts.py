@@ -8,6 +8,7 @@ import pytest
 import coe
 from benchmarks.planning.check_time import write_project
 from coe.cascade import borderline
+from coe.project.stages import peak_thresholds
 from coe.project.stages.error_budget import recorded_attempts
 from coe.project.stages.peak_thresholds import stored_ladder
 from coe.project.what_if.forecast import WOULD_FAIL
@@ -56,6 +57,17 @@ def test_a_stored_ladder_is_not_reused_for_a_stricter_limit_at_a_peak(project):
 
     assert len(strict.rungs) < len(loose.rungs)
     assert strict.peak_epsilon == 0.04
+
+
+def test_a_ladder_is_certified_once(project, monkeypatch):
+    table = project.stages.predictions.table()
+    front = project.stages.cascades.candidate_front()
+    rungs = borderline.ladder_cascades(front, table, 0.2)[::8]
+    first = stored_ladder(project.cache, front, rungs, table, 0.2, Looks())
+
+    monkeypatch.setattr(peak_thresholds, "certify_ladder", lambda *_: pytest.fail("certified again"))
+
+    assert stored_ladder(project.cache, front, rungs, table, 0.2, Looks()) == first
 
 
 def test_a_forecast_ignores_certification_labels_with_which_a_cascade_would_pass(project, monkeypatch):

@@ -12,12 +12,13 @@ import coe
 from benchmarks.planning.check_time import write_project
 from coe.cascade.stand_in_rows import with_stand_in_rows
 from coe.cli.main import run
+from coe.errors import Problem
 from coe.placement.simulator import compiled_engine, verify
 from coe.placement.simulator.memo import SIMULATIONS
 from coe.project.check import upload_notes
 from coe.project.file import ProjectFile, ServiceSettings
 from coe.project.promise import Promise
-from coe.project.what_if.edits import edited
+from coe.project.what_if.edits import edited, naming_what_if
 from coe.project.what_if.machines import edit_machines
 from tests.support import factories
 
@@ -410,6 +411,43 @@ def test_another_percentile_replaces_the_slo(tmp_path):
     promise = {"accuracy": PROMISE["accuracy"], "load": PROMISE["load"], "p50": "20 ms"}
 
     assert imagined.promise == rewrite(tmp_path, {"promise": promise}).file.promise
+
+
+@pytest.mark.parametrize(
+    ("load", "changed", "expected"),
+    [("120/s", "2x", "240/s"), ("120/s", "400/s", "400/s"), (CYCLE, "240/s", {"mean": "80/s", "peak": "240/s"})],
+)
+def test_another_load_keeps_its_shape(tmp_path, load, changed, expected):
+    imagined = settings_after(write(tmp_path, promise=PROMISE | {"load": load}), {"load": changed})
+
+    assert imagined.promise == rewrite(tmp_path, {"promise": PROMISE | {"load": expected}}).file.promise
+
+
+def test_a_key_of_a_short_form_keeps_the_others(tmp_path):
+    imagined = settings_after(write(tmp_path), {"accuracy.within": "5%"})
+
+    assert imagined.promise == rewrite(tmp_path, {"promise": PROMISE | {"accuracy": "within 5% of large"}}).file.promise
+
+
+def test_a_load_from_a_file_takes_a_peak(tmp_path):
+    (tmp_path / "load.csv").write_text("time,rate\n0,10\n60,30\n")
+    imagined = settings_after(write(tmp_path, promise=PROMISE | {"load": "load.csv"}), {"load.peak": "90/s"})
+
+    written = rewrite(tmp_path, {"promise": PROMISE | {"load": {"file": "load.csv", "peak": "90/s"}}})
+    assert imagined.promise == written.file.promise
+
+
+def test_a_plain_value_has_no_keys(tmp_path):
+    with pytest.raises(coe.InvalidInput, match="has no keys of its own"):
+        settings_after(write(tmp_path), {"load.peak": "90/s"})
+
+
+@pytest.mark.parametrize(("changes", "where"), [({"load": "2x"}, "what if load=2x: promise"), ({}, "promise")])
+def test_an_error_names_its_what_if(changes, where):
+    with pytest.raises(coe.InvalidInput) as caught, naming_what_if(changes):
+        raise coe.InvalidInput(Problem("promise", "is missing"))
+
+    assert [problem.where for problem in caught.value.problems] == [where]
 
 
 def test_a_bare_limit_keeps_the_reference_model(tmp_path):

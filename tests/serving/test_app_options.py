@@ -69,6 +69,23 @@ def test_a_router_expects_peers_if_a_second_one_may_start(max_routers, has_peers
     assert CascadeArgs(plan=planned(), max_routers=max_routers).router_settings.has_peers == has_peers
 
 
+@pytest.mark.parametrize(("vcpus", "max_routers", "limit"), [(1.0, 2, 3), (1.0, 1, None), (None, 2, None)])
+def test_only_several_routers_beside_models_are_limited_per_node(vcpus, max_routers, limit):
+    plan = planned()
+    router = plan.router.model_copy(update={"vcpus": vcpus, "per_node": 3})
+
+    built = deployments(plan.model_copy(update={"router": router}), max_routers=max_routers)
+
+    assert built["router"]._replica_config.max_replicas_per_node == limit
+
+
+@pytest.mark.parametrize(("is_bound", "router"), [(False, app.Router), (True, app.BoundRouter)])
+def test_only_a_bound_cascade_gets_the_router_without_an_ingress(is_bound, router):
+    built = app.application_on(CascadeArgs(plan=planned()), AnyNode(), is_bound=is_bound)._bound_deployment
+
+    assert built.func_or_class is router
+
+
 def test_a_replica_at_the_routers_site_accepts_the_least_batches():
     assert deployments(planned())["small"].max_ongoing_requests == app.MEMBER_QUEUE
 

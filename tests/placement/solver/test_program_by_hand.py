@@ -90,6 +90,15 @@ def test_a_solver_without_time_or_without_a_verdict_claims_no_infeasibility(monk
         built.solve(built.cost_objective(), 10.0)
 
 
+@pytest.mark.parametrize("status", [2, 4], ids=["infeasible", "infeasible or unbounded"])
+def test_both_verdicts_of_infeasibility_mean_no_plan(monkeypatch, status):
+    built = program(column())
+    verdict = SimpleNamespace(x=None, status=status, message="")
+    monkeypatch.setattr(milp.LinearModel, "minimize", lambda *_: verdict)
+
+    assert built.solve(built.cost_objective(), 10.0) is None
+
+
 def test_voters_without_a_common_batch_size_have_no_plan():
     built = program(column(batch_size=4), column(member="other", batch_size=8))
 
