@@ -1,6 +1,6 @@
 # Each target installs what it needs into `.venv`. CONTRIBUTING.md describes the further targets in .ci/*.mk.
 
-PYTHON ?= python3
+PYTHON ?= python$(shell cat .python-version)
 # The number of test processes.
 JOBS ?= 2
 BIN := .venv/bin

@@ -7,8 +7,7 @@ import importlib.util
 import platform
 import sys
 
-OLDEST_PYTHON = (3, 11)
-NEWEST_PYTHON = (3, 14)
+PYTHON = (3, 14)
 OLDEST_MACOS = (14,)
 OLDEST_GLIBC = (2, 28)
 
@@ -19,14 +18,14 @@ def version_of(text: str) -> "tuple[int, ...]":
 
 def python_problem() -> str:
     version = platform.python_version()
-    if not OLDEST_PYTHON <= version_of(version)[:2] <= NEWEST_PYTHON:
+    if version_of(version)[:2] != PYTHON:
         return (
-            f"coe needs Python 3.11 to 3.14, but {sys.executable} is {version}. "
-            "Remove .venv if it exists, and name another Python: make PYTHON=python3.12 ..."
+            f"coe needs Python 3.14, but {sys.executable} is {version}. "
+            "Remove .venv if it exists, and name another Python: make PYTHON=python3.14 ..."
         )
 
     if importlib.util.find_spec("ensurepip") is None:
-        return f"{sys.executable} cannot create environments. On Debian or Ubuntu, run: sudo apt install python3-venv"
+        return f"{sys.executable} cannot create environments. On Debian or Ubuntu, run: sudo apt install python3.14-venv"
     return ""
 
 
@@ -40,7 +39,7 @@ def system_problem() -> str:
             return ""
         return (
             f"coe needs macOS 14 or newer and an arm64 Python, but this is macOS {release} on {machine}. "
-            "Use a Linux container, such as python:3.12."
+            "Use a Linux container, such as python:3.14."
         )
 
     if system == "Linux":
@@ -50,7 +49,7 @@ def system_problem() -> str:
         installed = f"glibc {release}" if library == "glibc" else "no glibc"
         return (
             f"coe needs Linux on x86_64 or aarch64 with glibc 2.28 or newer, but this is {machine} with {installed}. "
-            "Use a container, such as python:3.12."
+            "Use a container, such as python:3.14."
         )
 
     return f"coe needs Linux or macOS, but this is {system}. On Windows, use WSL 2."

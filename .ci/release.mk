@@ -2,16 +2,10 @@
 
 .PHONY: constraints prices test-release release
 
-# Ray stays at the oldest version that has every capability, because `make test-rays` covers the others. torch is a very large
-# download, so it is upgraded manually.
-KEPT := ray==2.60.0 torch==2.13.0
-
 constraints: setup
-	@printf '%s\n' $(KEPT) > constraints.kept
 	@{ echo '# The exact versions that the tests and the demo run with, and their hashes; `make constraints` renews them.'; \
-	$(BIN)/uv pip compile pyproject.toml --extra dev --extra remote --universal --python-version 3.11 --generate-hashes \
-	--no-annotate --no-header --quiet -c constraints.kept; } > constraints.new
-	@rm constraints.kept
+	$(BIN)/uv pip compile pyproject.toml --extra dev --extra remote --universal --generate-hashes \
+	--no-annotate --no-header --quiet; } > constraints.new
 	@mv constraints.new constraints.txt
 
 prices: setup

@@ -131,5 +131,5 @@ test-newest: .venv-newest/test
 
 newest: setup
 	@{ echo '# The newest versions that pyproject.toml allows, for `make test-newest`; `make newest` renews them.'; \
-	$(BIN)/uv pip compile pyproject.toml --extra test --universal --python-version 3.11 --upgrade --no-annotate --no-header --quiet; } > newest.new
+	$(BIN)/uv pip compile pyproject.toml --extra test --universal --upgrade --no-annotate --no-header --quiet; } > newest.new
 	@mv newest.new .ci/newest.txt

@@ -23,7 +23,6 @@ pytest_plugins = [
     "tests.support.skips",
     "tests.support.times",
     "tests.support.time_limit",
-    "tests.support.skl2onnx_support",
 ]
 
 GOLDEN = Path(__file__).parent / "golden"

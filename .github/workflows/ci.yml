@@ -18,7 +18,7 @@ jobs:
     timeout-minutes: 120
     # As root, .ci/run installs Redis, Chromium and Prometheus with Debian's apt.
     container:
-      image: python:3.11-bookworm
+      image: python:3.14-bookworm
       options: --init --shm-size 2g
     steps:
       - uses: actions/checkout@v4
@@ -31,7 +31,7 @@ jobs:
     runs-on: ubuntu-24.04
     timeout-minutes: 120
     container:
-      image: python:3.11-bookworm
+      image: python:3.14-bookworm
       options: --init --shm-size 2g
     env:
       CI: "true"
@@ -47,9 +47,7 @@ jobs:
     strategy:
       fail-fast: false
       matrix:
-        include:
-          - {os: macos-15, python: "3.12"}
-          - {os: ubuntu-24.04, python: "3.13"}
+        os: [macos-15, ubuntu-24.04]
     runs-on: ${{ matrix.os }}
     timeout-minutes: 45
     steps:
@@ -58,7 +56,7 @@ jobs:
           persist-credentials: false
       - uses: actions/setup-python@v5
         with:
-          python-version: ${{ matrix.python }}
+          python-version-file: .python-version
       - run: make test
       - run: make demo
         if: ${{ !cancelled() }}

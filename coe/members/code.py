@@ -8,7 +8,6 @@ import importlib
 import importlib.util
 import json
 import sys
-import threading
 import time
 from collections.abc import Callable, Iterator
 from functools import lru_cache
@@ -254,15 +253,10 @@ def _with_imports(sources: list[Path], folder: Path) -> list[Path]:
     return list(found)
 
 
-_parsing = threading.Lock()
-"""In some releases of Python 3.11, `ast.parse` raises `SystemError` when two threads call it at once."""
-
-
 @lru_cache(maxsize=4096)
 def _import_statements(code: bytes) -> tuple[ast.AST, ...]:
     """Return the imports anywhere in a module. Many models may share one, and each needs its fingerprint often."""
-    with _parsing:
-        tree = ast.parse(code)
+    tree = ast.parse(code)
     return tuple(node for node in ast.walk(tree) if isinstance(node, ast.Import | ast.ImportFrom))
 
 

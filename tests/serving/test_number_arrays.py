@@ -71,7 +71,6 @@ def test_no_json_is_refused_as_by_orjson(text: bytes) -> None:
 
 
 def test_long_lists_become_arrays_of_their_shape() -> None:
-    pytest.importorskip("simdjson", reason="pysimdjson is not installed")
     flat, nested = number_arrays.loads(orjson.dumps([{"a": ROW}, {"a": [ROW, ROW]}]))
     assert flat["a"].tolist() == ROW
     assert nested["a"].shape == (2, 600)

@@ -16,7 +16,6 @@ ALLOWED = {
     "only root may give files away": "CI may run as an ordinary user",
     "SCIPY_ARRAY_API is not set": "scikit-learn's own check of array API inputs, which the estimator does not claim",
     "the Hugging Face hub cannot be reached": "an outage of the hub says nothing about a change",
-    "pysimdjson is not installed": "it has no wheel for Python 3.14",
     "needs vLLM": "it takes minutes to install, and pins its own torch",
     "needs torch": "the environment of `make test-newest` has no torch",
 }

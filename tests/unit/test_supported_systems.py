@@ -9,7 +9,7 @@ import pytest
 from packaging.specifiers import SpecifierSet
 
 ROOT = Path(__file__).parents[2]
-DEBIAN = {"system": "Linux", "machine": "x86_64", "libc_ver": ("glibc", "2.36"), "python_version": "3.11.2"}
+DEBIAN = {"system": "Linux", "machine": "x86_64", "libc_ver": ("glibc", "2.36"), "python_version": "3.14.2"}
 MAC = {"system": "Darwin", "machine": "arm64", "mac_ver": ("14.0",)}
 
 
@@ -31,6 +31,7 @@ def test_supported_system_passes(monkeypatch, facts):
 @pytest.mark.parametrize(
     ("facts", "named"),
     [
+        ({"python_version": "3.13.9"}, "is 3.13.9"),
         ({"python_version": "3.15.0rc1"}, "is 3.15.0rc1"),
         (MAC | {"mac_ver": ("13.6.1",)}, "macOS 13.6.1"),
         (MAC | {"machine": "x86_64"}, "on x86_64"),

@@ -8,15 +8,11 @@ from typing import Any
 
 import numpy as np
 import orjson
-
-try:
-    import simdjson  # type: ignore[import-untyped,import-not-found,unused-ignore]
-except ImportError:  # it has no wheel for the newest Python, and only saves time
-    simdjson = None  # type: ignore[assignment,unused-ignore]
+import simdjson
 
 LONG_BYTES = 1200
 """Mean size of a list from which it is read faster in this way."""
-_parser = None if simdjson is None else simdjson.Parser()
+_parser = simdjson.Parser()
 """It keeps its memory for the next body."""
 
 
@@ -28,7 +24,7 @@ def loads(body: bytes) -> Any:
     if len(body) < LONG_BYTES:
         return orjson.loads(body)
     lists = _lists_in(body, len(body) // LONG_BYTES)
-    if _parser is None or lists is None:
+    if lists is None:
         return orjson.loads(body)
     reader = _Reader()
     try:
