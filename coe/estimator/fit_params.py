@@ -3,6 +3,7 @@
 from __future__ import annotations
 
 import inspect
+from annotationlib import Format
 from collections.abc import Collection, Mapping
 from typing import Any
 
@@ -56,7 +57,7 @@ def _weight_key(name: str, estimator: Any) -> str:
         step, last = estimator.steps[-1]
         return f"{step}__{_weight_key(name, last)}"
 
-    parameters = inspect.signature(estimator.fit).parameters
+    parameters = inspect.signature(estimator.fit, annotation_format=Format.FORWARDREF).parameters
     if WEIGHT not in parameters and all(value.kind != value.VAR_KEYWORD for value in parameters.values()):
         raise TypeError(f"{name} does not support {WEIGHT}; pass it to the other estimators as NAME__{WEIGHT}")
     return WEIGHT

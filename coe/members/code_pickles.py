@@ -19,12 +19,13 @@ import re
 import site
 import sys
 import sysconfig
+from annotationlib import Format, ForwardRef, get_annotations
 from collections.abc import Collection, Iterator, Mapping
 from contextlib import contextmanager, suppress
 from dataclasses import asdict, dataclass
 from pathlib import PurePath
 from types import CellType, CodeType, FunctionType, ModuleType
-from typing import Any, ForwardRef, TypeGuard, TypeVar
+from typing import Any, TypeGuard, TypeVar
 
 import cloudpickle
 
@@ -177,7 +178,8 @@ class Pickler(cloudpickle.Pickler):  # type: ignore[misc]
         if isinstance(value, type | FunctionType):
             self._include(value.__module__)
 
-        reduced = super().reducer_override(value)
+        with _readable_annotations(value):
+            reduced = super().reducer_override(value)
         if reduced is NotImplemented:
             return reduced
         if isinstance(value, FunctionType):
@@ -265,6 +267,29 @@ def _reduce_code(code: CodeType) -> tuple[Any, ...]:
     if source is not None:
         return load_source, (source.text, source.depth, code.co_freevars)
     return load_code, (PYTHON, marshal.dumps(_without_folders(code), _MARSHAL_VERSION), code.co_qualname)
+
+
+@contextmanager
+def _readable_annotations(value: Any) -> Iterator[None]:
+    """Let cloudpickle read a function's annotations even if they have a name that only type checkers import."""
+    if not isinstance(value, FunctionType) or _has_defined_annotations(value):
+        yield
+        return
+
+    annotate = value.__annotate__
+    value.__annotations__ = get_annotations(value, format=Format.FORWARDREF)
+    try:
+        yield
+    finally:
+        value.__annotate__ = annotate
+
+
+def _has_defined_annotations(function: FunctionType) -> bool:
+    try:
+        get_annotations(function)
+    except NameError:
+        return False
+    return True
 
 
 def _is_compiled(function: FunctionType) -> TypeGuard[Any]:

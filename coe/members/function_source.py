@@ -132,6 +132,7 @@ def _without_values(definition: _Definition) -> ast.stmt:
         return ast.copy_location(ast.Expr(bare), bare)
     bare.decorator_list = []
     bare.returns = None
+    bare.type_params = []
     return bare
 
 

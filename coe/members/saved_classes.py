@@ -8,6 +8,7 @@ from __future__ import annotations
 
 import dataclasses
 import inspect
+from annotationlib import Format, get_annotations
 from collections.abc import Callable, Iterator, Mapping
 from types import CodeType, FunctionType
 from typing import Any
@@ -17,6 +18,7 @@ from coe.members.code_reads import attribute_names, computes_attribute_names
 _DATACLASS_OPTIONS = ("init", "repr", "eq", "order", "unsafe_hash", "frozen")
 _FIELD_OPTIONS = ("default", "default_factory", "init", "repr", "hash", "compare", "kw_only")
 _DATACLASS_ATTRIBUTES = ("__dataclass_fields__", "__dataclass_params__", "__replace__")
+_LAZY_ANNOTATIONS = ("__annotations_cache__", "__classdictcell__")
 _TRAINING_PREFIXES = ("on_", "configure_")
 _TRAINING_SUFFIXES = ("_step", "_dataloader")
 _TRAINING_METHODS = ("__init__", "prepare_data", "setup", "teardown")
@@ -26,8 +28,11 @@ def with_saved_attributes(cls: type, reduced: tuple[Any, ...]) -> tuple[Any, ...
     """Return cloudpickle's reduction of a class with only the attributes that must be saved."""
     build, arguments, (attributes, slots), _, _, fill = reduced
 
-    unused = _unused_training_methods(cls)
+    unused = {*_unused_training_methods(cls), *_LAZY_ANNOTATIONS}
     attributes = {name: value for name, value in attributes.items() if name not in unused}
+    if annotations := get_annotations(cls, format=Format.FORWARDREF):
+        attributes["__annotations__"] = annotations
+
     if not _is_plain_dataclass(cls):
         return build, arguments, (attributes, slots), None, None, fill
 
@@ -60,7 +65,7 @@ def _is_generated(attribute: Any) -> bool:
 
 def _own_fields(cls: type) -> Iterator[tuple[str, dict[str, Any]]]:
     """Yield the arguments of `dataclasses.field` for the fields that a class does not inherit."""
-    annotations = inspect.get_annotations(cls)
+    annotations = get_annotations(cls, format=Format.FORWARDREF)
     for field in dataclasses.fields(cls):
         if field.name in annotations:
             options = {name: getattr(field, name) for name in _FIELD_OPTIONS} | {"metadata": dict(field.metadata)}
@@ -75,7 +80,7 @@ def fill_dataclass(
     fill(cls, attributes)
 
     # `dataclass` would look up an annotation that is a text in the class's module, which does not exist here.
-    annotations = inspect.get_annotations(cls)
+    annotations = get_annotations(cls)
     cls.__annotations__ = dict.fromkeys(fields, object)
     for name, arguments in fields.items():
         setattr(cls, name, dataclasses.field(**arguments))

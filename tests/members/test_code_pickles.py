@@ -288,6 +288,24 @@ class Result(NamedTuple):
 
 model = lambda x: sum(Result(Factor.LARGE * x))
 """,
+    "annotations-for-type-checkers": """
+from dataclasses import dataclass
+from typing import TYPE_CHECKING
+
+if TYPE_CHECKING:
+    from numbers import Real
+
+@dataclass
+class Config:
+    factor: Real = 9
+
+def model(x: Real, config: Config | None = None) -> Real:
+    return (config or Config()).factor * x
+""",
+    "type-parameters": """
+def model[Number](x: Number) -> Number:
+    return 9 * x
+""",
 }
 
 
@@ -313,6 +331,23 @@ def test_code_from_a_file_is_saved_without_bytecode(tmp_path, monkeypatch, sourc
     assert model(2) == 18
     assert pickle.loads(code_pickles.dumps(model))(2) == 18, "loaded code can be saved again"
     assert b"load_code" not in code_pickles.dumps(model)
+
+
+def test_a_class_is_saved_alike_before_and_after_its_annotations_are_read(tmp_path):
+    model = run_script(tmp_path / "script.py", "class model:\n    factor: int = 9\n")
+    content = code_pickles.dumps(model)
+
+    assert pickle.loads(content).__annotations__ == model.__annotations__ == {"factor": int}
+    assert code_pickles.dumps(model) == content
+
+
+def test_saving_leaves_the_annotations_of_a_function_unevaluated(tmp_path):
+    model = run_script(tmp_path / "script.py", "def model(x: Later):\n    return x\n")
+    code_pickles.dumps(model)
+
+    model.__globals__["Later"] = int
+
+    assert model.__annotations__ == {"x": int}
 
 
 def test_a_source_has_neither_comments_nor_the_rest_of_its_file(tmp_path):
@@ -362,7 +397,8 @@ def test_the_source_of_real_functions_compiles_to_their_code(name):
     def functions_in(code):
         for constant in filter(inspect.iscode, code.co_consts):
             is_function = constant.co_flags & inspect.CO_OPTIMIZED and constant.co_name.isidentifier()
-            yield from [constant] if is_function and constant.co_name != "__annotate__" else []
+            is_lazy_type = constant.co_name == "__annotate__" or ".format" in constant.co_varnames
+            yield from [constant] if is_function and not is_lazy_type else []
             yield from functions_in(constant)
 
     for code in list(functions_in(module_code))[::4]:

@@ -3,6 +3,7 @@
 from __future__ import annotations
 
 import inspect
+from annotationlib import Format
 from collections.abc import Callable, Mapping, Sequence
 from contextlib import suppress
 from inspect import Parameter, Signature
@@ -130,7 +131,7 @@ def forward_signature(module: Any) -> Signature:
             ]
         )
 
-    signature = inspect.signature(module.forward)
+    signature = inspect.signature(module.forward, annotation_format=Format.FORWARDREF)
     if not is_exported(module):
         return signature
 
