@@ -40,7 +40,7 @@ pin = $(shell grep -o '^$(1)==[^ ;]*' constraints.txt)
 
 # timm needs torchvision, whose compiled operators from PyPI do not load with a CPU build of torch. Classifiers use none of them,
 # so this separate copy does not register them.
-TIMM := timm==1.0.31 torchvision==0.28.0
+TIMM := timm==1.1.0 torchvision==0.29.2
 
 .venv/timm: .ci/install.mk .venv/uv
 	@$(INSTALL) --python $(BIN)/python --no-deps --target $@ $(TIMM)

@@ -80,11 +80,11 @@ test-mutants: setup .venv/coverage .venv/cosmic-ray
 
 # Only its operators are used, which need few of its dependencies.
 .venv/cosmic-ray: .ci/tests.mk .venv/uv
-	@$(INSTALL) --python $(BIN)/python --no-deps --target $@ cosmic-ray==8.9.0 parso==0.8.8 stevedore==5.10.0
+	@$(INSTALL) --python $(BIN)/python --no-deps --target $@ cosmic-ray==8.10.0 parso==0.8.8 stevedore==5.10.0
 	@touch $@
 
 .venv/coverage: .ci/tests.mk .venv/uv
-	@$(INSTALL) --python $(BIN)/python --no-deps --target $@ coverage==7.18.1 pytest-cov==7.1.0
+	@$(INSTALL) --python $(BIN)/python --no-deps --target $@ coverage==7.19.0 pytest-cov==7.1.0
 	@touch $@
 
 test-timm: setup .venv/timm
@@ -92,7 +92,7 @@ test-timm: setup .venv/timm
 
 # The main job on each supported minor version of Ray, and on the newest without private APIs. QUICK=1 runs only one
 # journey, on the oldest and the newest. `make test-ray-2.58.2` tests one version.
-RAYS := 2.55.1 2.56.1 2.57.1 2.58.2 2.59.0 2.60.0 2.61.0
+RAYS := 2.55.1 2.56.1 2.57.1 2.58.2 2.59.2 2.60.1 2.61.0
 OLDEST_RAY := $(firstword $(RAYS))
 NEWEST_RAY := $(lastword $(RAYS))
 ON_RAY = PYTHONPATH="$(CURDIR)/.venv/ray-$*" EXPECTED_RAY=$* $(BIN)/pytest $(TIMES) $(if $(QUICK),-m 'not long') tests/serving/on_any_ray.py

@@ -1,4 +1,4 @@
-# Written by coe from plan 1b04c2161969 (digits): network and permissions for the cluster's nodes
+# Written by coe from plan 6fa0d9a9e43a (digits): network and permissions for the cluster's nodes
 Parameters:
   From:
     Type: String

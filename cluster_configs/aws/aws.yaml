@@ -1,8 +1,7 @@
-# Written by coe from plan 1b04c2161969 (digits): Ray cluster launcher config for ray up
+# Written by coe from plan 6fa0d9a9e43a (digits): Ray cluster launcher config for ray up
 # Rents 1 x g4dn.xlarge, 1 x g6.xlarge: $1.331 per hour, excluding disks and network traffic.
 # Prices: AWS us-east-1 on-demand list (github.com/aws/karpenter-provider-aws@1d92708, zz_generated.pricing_aws.go) (2026-07-20)
 # Run these commands in this folder, which is copied to every node:
-#   ray get-auth-token --generate > /dev/null    # once: creates the token required to run code on the cluster
 #   aws cloudformation deploy --region us-east-1 --stack-name digits --template-file aws-access.yaml \
 #     --capabilities CAPABILITY_IAM --parameter-overrides From=ADDRESS/32    # once: network and permissions; only ADDRESS can use SSH
 #   ray up aws.yaml
@@ -27,8 +26,8 @@ provider:
 auth:
   ssh_user: ubuntu
 docker:
-  image: rayproject/ray:2.60.0-py311
-  head_image: rayproject/ray:2.60.0-py311
+  image: rayproject/ray:2.61.0-py314
+  head_image: rayproject/ray:2.61.0-py314
   container_name: coe
   pull_before_run: true
   run_options:
@@ -50,7 +49,7 @@ available_node_types:
     min_workers: 0
     max_workers: 0
     docker:
-      worker_image: rayproject/ray:2.60.0-py311
+      worker_image: rayproject/ray:2.61.0-py314
     node_config:
       LaunchTemplate:
         LaunchTemplateName: digits-head
@@ -85,7 +84,7 @@ available_node_types:
     min_workers: 1
     max_workers: 1
     docker:
-      worker_image: rayproject/ray:2.60.0-py311
+      worker_image: rayproject/ray:2.61.0-py314
     initialization_commands:
     - command -v docker || timeout --foreground 900 bash -c 'until sudo apt-get update && sudo DEBIAN_FRONTEND=noninteractive apt-get install -y docker.io; do sleep 10; done' < /dev/null
     - id -nG | grep -qw docker || (sudo usermod -aG docker "$(id -un)" && sleep 12)
@@ -115,7 +114,6 @@ available_node_types:
 head_node_type: g4dn-xlarge
 file_mounts:
   /home/ray/deploy: .
-  ~/.ray/auth_token: ~/.ray/auth_token
 rsync_exclude:
 - .git
 - .venv

@@ -1,4 +1,4 @@
-# Written by coe from plan 1b04c2161969 (digits): limits on evictions
+# Written by coe from plan 6fa0d9a9e43a (digits): limits on evictions
 # Drains take one pod at a time.
 # Evicting the head interrupts the service; set service.kubernetes.protect_head to forbid it.
 apiVersion: policy/v1

@@ -1,4 +1,4 @@
-# Written by coe from plan 1b04c2161969 (digits): settings for coe report in this folder
+# Written by coe from plan 6fa0d9a9e43a (digits): settings for coe report in this folder
 name: digits
 models:
   logistic: deployed

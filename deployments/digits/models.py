@@ -126,7 +126,8 @@ def write_all(folder: Path = HERE) -> None:
     import skops.io
     from safetensors.torch import save_file
     from sklearn.datasets import load_digits
-    from sklearn.linear_model import LogisticRegression
+
+    from coe.members.students.logistic import logistic_regression
 
     digits = load_digits()
     order = np.random.default_rng(20).permutation(len(digits.target))
@@ -136,7 +137,7 @@ def write_all(folder: Path = HERE) -> None:
         network = trained(build, epochs, torch.from_numpy(x[rows]), torch.from_numpy(y[rows]))
         save_file(network.state_dict(), folder / f"{build.__name__}.safetensors")
 
-    logistic = LogisticRegression(C=10, max_iter=1000).fit(x[LOGISTIC_ROWS], y[LOGISTIC_ROWS])
+    logistic = logistic_regression(10, max_iter=1000).fit(x[LOGISTIC_ROWS], y[LOGISTIC_ROWS])
     skops.io.dump(logistic, folder / "logistic.skops")
     write_rows(folder / "digits.csv", x[TRAINED_ON:], y[TRAINED_ON:])
 
