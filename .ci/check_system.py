@@ -12,7 +12,7 @@ OLDEST_MACOS = (14,)
 OLDEST_GLIBC = (2, 28)
 
 
-def version_of(text: str) -> "tuple[int, ...]":
+def version_of(text: str) -> tuple[int, ...]:
     return tuple(int(part) for part in text.split(".") if part.isdigit())
 
 
@@ -25,7 +25,8 @@ def python_problem() -> str:
         )
 
     if importlib.util.find_spec("ensurepip") is None:
-        return f"{sys.executable} cannot create environments. On Debian or Ubuntu, run: sudo apt install python3.14-venv"
+        remedy = "On Debian or Ubuntu, run: sudo apt install python3.14-venv"
+        return f"{sys.executable} cannot create environments. {remedy}"
     return ""
 
 

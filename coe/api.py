@@ -7,7 +7,7 @@ from collections.abc import Callable, Iterator, Mapping, Sequence
 from contextlib import contextmanager, nullcontext
 from functools import wraps
 from pathlib import Path
-from typing import TYPE_CHECKING, Any, Self, TypeVar, cast
+from typing import TYPE_CHECKING, Any, Self, cast
 
 from coe.deploy.services.deployable import missing_data, recorded_deployment
 from coe.deploy.services.project import ClassifierProject
@@ -32,10 +32,8 @@ if TYPE_CHECKING:
     from coe.project.running import RunningService
     from coe.types import Plan
 
-MethodT = TypeVar("MethodT", bound=Callable[..., Any])
 
-
-def _locking(method: MethodT) -> MethodT:
+def _locking[MethodT: Callable[..., Any]](method: MethodT) -> MethodT:
     """Make a method hold the project's lock."""
 
     @wraps(method)
@@ -46,7 +44,7 @@ def _locking(method: MethodT) -> MethodT:
     return cast(MethodT, with_lock)
 
 
-def _reading(method: MethodT) -> MethodT:
+def _reading[MethodT: Callable[..., Any]](method: MethodT) -> MethodT:
     """Make a method take the project's lock only if a result is missing."""
 
     @wraps(method)

@@ -17,7 +17,7 @@ from collections.abc import Callable, Iterator
 from contextlib import AbstractContextManager, contextmanager
 from functools import partial
 from pathlib import Path
-from typing import TYPE_CHECKING, Any, NoReturn, TypeVar
+from typing import TYPE_CHECKING, Any, NoReturn
 
 import click
 import ray
@@ -55,8 +55,6 @@ from coe.serving.cluster.served_plans import is_ready_with
 
 if TYPE_CHECKING:
     from coe.deploy.up.deployment import Deployment
-
-Result = TypeVar("Result")
 
 
 class ProjectArgs(BaseModel):
@@ -133,7 +131,7 @@ def planned(args: PlannedArgs) -> Application:
 
 def _deploying(
     args: ProjectArgs, *, is_config: bool, command: RunCommand | None = None
-) -> AbstractContextManager["Deployment"]:
+) -> AbstractContextManager[Deployment]:
     """Enter the deployment sequence, after connecting to the cluster if necessary."""
     from coe.cli.consent import ask_first
     from coe.deploy.commands import Classifiers
@@ -296,7 +294,7 @@ def _notify_ready(name: str, url: str) -> None:
     _notify(f"Application '{name}' is ready at {url}/" if url else without_http(name))
 
 
-def _build_on_head(build: Callable[[], Result]) -> Result:
+def _build_on_head[Result](build: Callable[[], Result]) -> Result:
     """Call `build` on the head node, which has the project's folder."""
     if service.is_on_head():
         return build()
@@ -307,7 +305,7 @@ def _build_on_head(build: Callable[[], Result]) -> Result:
     return result
 
 
-def _result_or_message(build: Callable[[], Result]) -> Result | str:
+def _result_or_message[Result](build: Callable[[], Result]) -> Result | str:
     """Return the message of an error instead of raising it, because Ray would add a traceback."""
     try:
         return build()
@@ -321,7 +319,7 @@ def _read_written_config(folder: str) -> dict[str, Any]:
     try:
         config: dict[str, Any] = yaml.safe_load(path.read_text(encoding="utf-8"))
         is_written = [entry["import_path"] for entry in config["applications"]] == [WRITTEN_IMPORT_PATH]
-    except (yaml.YAMLError, UnicodeDecodeError, KeyError, TypeError):
+    except yaml.YAMLError, UnicodeDecodeError, KeyError, TypeError:
         is_written = False
 
     if not is_written:

@@ -11,7 +11,6 @@ import time
 from collections.abc import Callable, Iterator, Sequence
 from contextlib import contextmanager, suppress
 from pathlib import Path
-from typing import TypeVar
 
 import httpx
 import psutil
@@ -25,9 +24,6 @@ URL = "http://{}:{}".format(*ADDRESS)
 IDLE_SAMPLES = 7
 START_S = 600.0
 STOP_S = 30.0
-
-
-T = TypeVar("T")
 
 
 @contextmanager
@@ -81,7 +77,7 @@ def require_free_port() -> None:
         raise Unavailable(f"port {ADDRESS[1]} is in use; stop the service that listens on it") from None
 
 
-def measure_cpu_s(server: psutil.Process, send: Callable[[], T]) -> tuple[T, float]:
+def measure_cpu_s[T](server: psutil.Process, send: Callable[[], T]) -> tuple[T, float]:
     """Send queries, and return the result and the CPU time that they add to that of the idle replicas and proxy."""
     processes = serving_processes(server.children(recursive=True))
     if not processes:

@@ -102,10 +102,10 @@ def train_heads(rows: pd.DataFrame, folder: Path) -> list[str]:
     if not (folder / "words.skops").exists():
         for name, (model, revision) in ENCODERS.items():
             embeddings = SentenceTransformer(model, revision=revision, device="cpu").encode(rows.text.tolist())
-            head = OneVsRestClassifier(LogisticRegression(C=4)).fit(embeddings, indicators)
+            head = OneVsRestClassifier(LogisticRegression(alpha=0.25)).fit(embeddings, indicators)
             skops.io.dump(head, folder / f"{name}.skops")
 
-        words = make_pipeline(TfidfVectorizer(min_df=2), OneVsRestClassifier(LogisticRegression(C=4)))
+        words = make_pipeline(TfidfVectorizer(min_df=2), OneVsRestClassifier(LogisticRegression(alpha=0.25)))
         skops.io.dump(words.fit(rows.text, indicators), folder / "words.skops")
     return [str(label) for label in binarizer.classes_]
 

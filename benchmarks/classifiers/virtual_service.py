@@ -9,7 +9,7 @@ import asyncio
 import time
 from collections.abc import Coroutine
 from pathlib import Path
-from typing import Any, NamedTuple, TypeVar
+from typing import Any, NamedTuple
 
 import numpy as np
 
@@ -22,8 +22,6 @@ from coe.serving.router_config import RouterSettings
 from coe.serving.surroundings import ModelAccess
 from coe.types import FloatArray, Placement, Scaling
 from coe.types.records import Answer
-
-T = TypeVar("T")
 
 LOAD_PER_S = 100
 REQUEST_SIZE = 10
@@ -129,7 +127,7 @@ class VirtualService:
         self._run(asyncio.sleep(1))
         self._loop.close()
 
-    def _run(self, work: Coroutine[Any, Any, T]) -> T:
+    def _run[T](self, work: Coroutine[Any, Any, T]) -> T:
         return self._loop.run_until_complete(work)
 
     async def _send_all(self, scores: np.ndarray, rate_per_s: float, is_test: bool) -> None:

@@ -37,7 +37,7 @@ def canonical_answer(output: str | list[Any], output_format: str, tools: Collect
     """
     try:
         calls = PARSERS[output_format](output)
-    except (ValueError, SyntaxError, TypeError, KeyError, AttributeError, ArithmeticError):
+    except ValueError, SyntaxError, TypeError, KeyError, AttributeError, ArithmeticError:
         text = output if isinstance(output, str) else json.dumps(output)
         return UNREADABLE if text.startswith(API_ERRORS) or _attempts_call(text, tools) else NO_CALL
 

@@ -83,7 +83,7 @@ def _get_with_retries(client: httpx.Client, url: str) -> httpx.Response:
             response = client.get(url)
             if response.status_code not in RETRIED_STATUSES:
                 return response
-        except (httpx.ReadError, httpx.ReadTimeout, httpx.RemoteProtocolError):
+        except httpx.ReadError, httpx.ReadTimeout, httpx.RemoteProtocolError:
             pass
         time.sleep(delay_s)
     return client.get(url)

@@ -126,7 +126,7 @@ def models_of(row: Row) -> Callable[[Prompt], Reply]:
     return reply_to
 
 
-def conversation(row: Row, number: int) -> Generator[Json, Json, None]:
+def conversation(row: Row, number: int) -> Generator[Json, Json]:
     """The requests of one conversation; it is sent each reply."""
     place, rng = number % len(row.agents), random.Random(number)
     agent, mark = row.agents[place], {"cache_control": {"type": "ephemeral", "ttl": row.agents[place].cache_ttl}}
@@ -170,7 +170,7 @@ def conversation(row: Row, number: int) -> Generator[Json, Json, None]:
 def replay(row: Row, requests: int, provider: CachingProvider, ask: Callable[[Json], Json]) -> None:
     """Send at least so many requests, in whole conversations that take turns."""
     numbers, rng, sent = itertools.count(), random.Random(0), 0
-    running: deque[tuple[Generator[Json, Json, None], Json]] = deque()
+    running: deque[tuple[Generator[Json, Json], Json]] = deque()
     while sent < requests or running:
         if sent < requests and len(running) < AT_ONCE:
             begun = conversation(row, next(numbers))

@@ -128,7 +128,7 @@ def train_head(training: list[Review], path: Path) -> None:
     embeddings = SentenceTransformer(ENCODER, revision=ENCODER_REVISION, device="cpu").encode(
         [r.text for r in training]
     )
-    skops.io.dump(LogisticRegression(C=10).fit(embeddings, [review.label for review in training]), path)
+    skops.io.dump(LogisticRegression(alpha=0.1).fit(embeddings, [review.label for review in training]), path)
 
 
 def print_plan(project: coe.Project) -> None:

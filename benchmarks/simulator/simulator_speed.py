@@ -89,12 +89,12 @@ def in_simpy(net: Network, queries: QueryLoad) -> np.ndarray:
         present[tier] += 1
         waiting[tier].put(query)
 
-    def arrive() -> Generator[Any, Any, None]:
+    def arrive() -> Generator[Any, Any]:
         for query, at in enumerate(queries.arrival_s):
             yield world.timeout(at - world.now)
             put(query, 0)
 
-    def serve(tier: int) -> Generator[Any, Any, None]:
+    def serve(tier: int) -> Generator[Any, Any]:
         while True:
             batch = [(yield waiting[tier].get())]
             deadline = world.timeout(net.wait_s)
@@ -115,12 +115,12 @@ def in_simpy(net: Network, queries: QueryLoad) -> np.ndarray:
             yield slot
             world.process(run(tier, batch, slot))
 
-    def call(member: int, items: int) -> Generator[Any, Any, None]:
+    def call(member: int, items: int) -> Generator[Any, Any]:
         with replicas[member].request() as turn:
             yield turn
             yield world.timeout(net.service_s[member, items])
 
-    def run(tier: int, batch: list[int], slot: Any) -> Generator[Any, Any, None]:
+    def run(tier: int, batch: list[int], slot: Any) -> Generator[Any, Any]:
         members = np.flatnonzero(net.member_tier == tier)
         yield world.all_of([world.process(call(int(m), len(batch))) for m in members])
         slots[tier].release(slot)

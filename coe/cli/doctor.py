@@ -81,7 +81,7 @@ def _planned_nodes() -> tuple[Plan | None, list[Offer]]:
         served = last_served(project.cache)
         record = files.read(project.cache.path(RECORD_FILE), DeploymentRecord)
         return served or record.plan, named_offers(project.file, record.prices)
-    except (InvalidInput, OSError):
+    except InvalidInput, OSError:
         return served, []
 
 

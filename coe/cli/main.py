@@ -151,7 +151,7 @@ def run(arguments: list[str]) -> int:
     except CoeError as error:
         _complain(error)
         return error.exit_code
-    except (KeyboardInterrupt, typer.Abort):
+    except KeyboardInterrupt, typer.Abort:
         print("interrupted", file=sys.stderr)
         return INTERRUPTED
     except BrokenPipeError:  # `coe plan | head -1`

@@ -321,7 +321,7 @@ def fetched(published: PublishedList, folder: Path) -> Path:
     forget(published.url)  # yesterday's copy
     try:
         return fetched_once(published.url)
-    except (Unavailable, InvalidInput):
+    except Unavailable, InvalidInput:
         if not published.package:
             raise
     path = folder / published.file

@@ -6,12 +6,10 @@ import math
 from collections import defaultdict
 from collections.abc import Callable, Iterable, Sequence
 from dataclasses import replace
-from typing import TypeVar
 
 from coe.types.billing import NODE_HOURS, BillingPeriod, Charge
 from coe.types.sums import HOUR_S, Period
 
-K = TypeVar("K")
 PeriodOf = Callable[[float], Period]
 """A division of time, such as hours or days: returns the period that contains an instant."""
 
@@ -36,7 +34,7 @@ def node_hours(charges: Iterable[Charge]) -> float:
     return math.fsum(charge.quantity for charge in charges if charge.unit == NODE_HOURS)
 
 
-def grouped(charges: Iterable[Charge], key: Callable[[Charge], K]) -> dict[K, list[Charge]]:
+def grouped[K](charges: Iterable[Charge], key: Callable[[Charge], K]) -> dict[K, list[Charge]]:
     """Group charges by a key. Any other key gives an empty list."""
     groups: dict[K, list[Charge]] = defaultdict(list)
     for charge in charges:

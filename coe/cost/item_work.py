@@ -186,7 +186,7 @@ def _scale_profile(profile: Profile, work: RelativeWork, has_tail: bool) -> Prof
             changes["memory_gib"] = profile.memory_gib + (timing.memory_gib - profile.memory_gib) * work.network
         return timing.model_copy(update=changes)
 
-    timings = tuple(map(scale, profile.timings, p50_s.tolist(), tail_s.tolist()))
+    timings = tuple(map(scale, profile.timings, p50_s.tolist(), tail_s.tolist(), strict=True))
     step_s = profile.step_s and {key: work.host * item_s for key, item_s in profile.step_s.items()}
     return profile.model_copy(update={"timings": timings, "step_s": step_s})
 

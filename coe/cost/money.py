@@ -10,7 +10,7 @@ from __future__ import annotations
 
 import math
 from collections.abc import Mapping
-from typing import ClassVar, TypeVar
+from typing import ClassVar
 
 from coe.cost.model import HOURS_PER_MONTH, SECONDS_PER_HOUR, monthly_mistakes_usd, monthly_usd, saved_share
 from coe.cost.node_room import model_vcpus
@@ -23,8 +23,6 @@ from coe.types.base import ExtendedModel
 from coe.types.loads import LoadCurve, Month, MonthCost, RentSteps
 from coe.types.plan_parts import alone_in_words
 from coe.types.provenance import timing_estimates
-
-N = TypeVar("N", bound=FrozenModel)
 
 CASCADE = "the cascade"
 EXPLICIT_CASCADE = "cascade in coe.yaml"
@@ -311,7 +309,7 @@ def side_by_side(plan: Plan, clusters: float) -> Plan:
     if clusters == 1:
         return plan
 
-    def times(value: N, *fields: str) -> N:
+    def times[N: FrozenModel](value: N, *fields: str) -> N:
         known = (name for name in fields if getattr(value, name) is not None)
         return value.model_copy(update={name: clusters * getattr(value, name) for name in known})
 
@@ -348,7 +346,7 @@ def with_extra_rent(plan: Plan, usd_per_hour: float) -> Plan:
         allocation_usd_per_hour = max(0.0, cost.usd_per_hour_allocation + usd_per_hour)
         return PredictedCost.of(cost.usd_per_hour_usage, allocation_usd_per_hour, plan.workload.rate_per_s, accuracy)
 
-    def add(value: N, *fields: str) -> N:
+    def add[N: FrozenModel](value: N, *fields: str) -> N:
         known = (name for name in fields if getattr(value, name) is not None)
         return value.model_copy(update={name: getattr(value, name) + usd_per_hour for name in known})
 

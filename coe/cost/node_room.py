@@ -9,7 +9,6 @@ from __future__ import annotations
 import math
 from collections.abc import Sequence
 from functools import lru_cache
-from typing import TypeVar
 
 import numpy as np
 
@@ -31,8 +30,6 @@ _EKS_MAX_PODS = ((1, 8), (2, 35), (8, 58), (48, 234), (math.inf, 737))
 """The usual limit on pods, by the most vCPUs that it applies to. EKS reserves memory for each."""
 _GKE_TIERS = ((4, 0.25), (4, 0.2), (8, 0.1), (112, 0.06), (math.inf, 0.02))
 """Successive amounts of memory in GiB, and the fraction of each that GKE reserves. AKS reserves no more."""
-
-_Count = TypeVar("_Count", int, IntArray)
 
 
 def system_gib(offer: Offer) -> float:
@@ -140,9 +137,9 @@ def routers_by_node(routers: int, per_node: int) -> list[int]:
     return [min(per_node, routers - placed) for placed in range(0, routers, per_node)]
 
 
-def nodes_for_vcpus(
+def nodes_for_vcpus[Count: (int, IntArray)](
     offer: Offer,
-    replicas: Sequence[tuple[float, _Count]],
+    replicas: Sequence[tuple[float, Count]],
     routers: int = 0,
     router_vcpus: float = 0.0,
     per_node: int = 1,
@@ -179,7 +176,7 @@ def whole_slots(share: float, slot: float) -> float:
     return slot * math.ceil(share / slot) if share in MAJOR_SHARES else share
 
 
-def gpus_for(replicas: Sequence[tuple[float, _Count]]) -> FloatArray:
+def gpus_for[Count: (int, IntArray)](replicas: Sequence[tuple[float, Count]]) -> FloatArray:
     """Return the number of GPUs that replicas fill, before rounding up.
 
     Replicas with standard shares fit if, for each size of slot, those at least that large fit by sum in whole slots.
@@ -197,7 +194,7 @@ def gpus_for(replicas: Sequence[tuple[float, _Count]]) -> FloatArray:
     return gpus
 
 
-def _gpus_for_any_shares(replicas: Sequence[tuple[float, _Count]]) -> FloatArray:
+def _gpus_for_any_shares[Count: (int, IntArray)](replicas: Sequence[tuple[float, Count]]) -> FloatArray:
     """Apply `gpus_in_any_order` to each distinct combination of the numbers of replicas."""
     shares = [share for share, _ in replicas]
     counts = np.stack(np.broadcast_arrays(*(count for _, count in replicas)), axis=-1).astype(np.int64)

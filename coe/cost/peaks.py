@@ -3,15 +3,12 @@
 from __future__ import annotations
 
 import math
-from typing import TypeVar
 
 import numpy as np
 
 from coe.types import FloatArray, IntArray, Plan, Scaling
 
 _TOLERANCE_STEPS = 1e-6
-
-_Series = TypeVar("_Series", FloatArray, IntArray)
 
 
 def calls_per_query(plan: Plan, member: str) -> float:
@@ -33,7 +30,7 @@ def peak_load(rate_per_s: FloatArray, step_s: float, scaling: Scaling) -> FloatA
     return recent_max(np.asarray(rate_per_s, dtype=np.float64), steps - 1)
 
 
-def recent_max(values: _Series, steps: int) -> _Series:
+def recent_max[Series: (FloatArray, IntArray)](values: Series, steps: int) -> Series:
     """Return the largest value of each step and the `steps` before it."""
     window = min(steps + 1, len(values))
     largest = values.copy()

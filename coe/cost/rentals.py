@@ -11,14 +11,12 @@ import re
 from collections import Counter
 from collections.abc import Callable, Sequence
 from dataclasses import KW_ONLY, dataclass, replace
-from typing import Literal, TypeVar
+from typing import Literal
 
 from pydantic import ValidationError
 
 from coe.errors import InvalidInput, Problem
 from coe.types import FrozenModel, Offer
-
-N = TypeVar("N", bound=FrozenModel)
 
 Market = Literal["on_demand", "spot", "reserved", "owned", "serverless", "simulated"]
 
@@ -100,7 +98,7 @@ def cpu_name(instance: str) -> str:
     return f"CPU-{slug(instance)}"
 
 
-def checked(build: Callable[[], N], where: str, problems: list[Problem]) -> N | None:
+def checked[N: FrozenModel](build: Callable[[], N], where: str, problems: list[Problem]) -> N | None:
     """The result of `build`; None where a field breaks a rule of ours, which is added to `problems`."""
     try:
         return build()

@@ -104,7 +104,7 @@ class TokenUsage:
         """As `from_openai`; None where there is no such object, or it cannot be read."""
         try:
             return cls.from_openai(usage) if isinstance(usage, Mapping) else None
-        except (ValueError, OverflowError):
+        except ValueError, OverflowError:
             return None
 
 

@@ -6,7 +6,6 @@ import os
 import re
 from collections.abc import Callable
 from pathlib import Path
-from typing import TypeVar
 
 import ray
 from ray.exceptions import RayError, RayTaskError
@@ -14,8 +13,6 @@ from ray.exceptions import RayError, RayTaskError
 from coe.deploy.head_folder import CALL_TIMEOUT_S
 from coe.serving.cluster.nodes import living
 from coe.serving.cluster.service import ON_HEAD
-
-T = TypeVar("T")
 
 _GENERATED_NAME = re.compile(r"(.+?)(-raycluster)?-[bcdfghjklmnpqrstvwxz2456789]{5}")
 """KubeRay names a RayService's clusters after it, with a suffix from the alphabet of Kubernetes' `rand.String`."""
@@ -77,7 +74,7 @@ def swap_file(name: str, expected: bytes, content: bytes) -> bool:
     return _call(swap)
 
 
-def _call(function: Callable[[], T]) -> T:
+def _call[T](function: Callable[[], T]) -> T:
     """Call a local function there. Ray sends it along, so the head may have any release of `coe`."""
     try:
         result: T = ray.get(ray.remote(function).options(**ON_HEAD).remote(), timeout=CALL_TIMEOUT_S)

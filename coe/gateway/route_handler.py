@@ -165,7 +165,7 @@ class RouteHandler:
                 return INVALID
             is_native = chat.protocol is not MESSAGES or bool(self.expensive.messages_api)
             reason = chat.protocol.reason_against(chat.original, is_native=is_native)
-        except (LookupError, TypeError, AttributeError):
+        except LookupError, TypeError, AttributeError:
             return INVALID
 
         if reason:

@@ -11,7 +11,6 @@ from collections.abc import Callable
 from datetime import UTC, date, datetime
 from functools import partial
 from pathlib import Path
-from typing import TypeVar
 
 from coe.cost.hosted import publisher_of
 from coe.errors import InvalidInput, Unavailable
@@ -47,8 +46,6 @@ MAX_LETTERS = 100
 """The most letters of a route's name in that of its file."""
 
 log = logging.getLogger("coe.gateway")
-
-S = TypeVar("S", bound=Shared)
 
 
 class GatewayService:
@@ -258,7 +255,7 @@ class GatewayService:
                 except Exception:  # the next second is another try, and requests go on
                     log.exception("cannot store the state of the routes")
 
-    def shared(self, name: str, read: Callable[[str], S], new: S) -> S:
+    def shared[S: Shared](self, name: str, read: Callable[[str], S], new: S) -> S:
         """A state that all gateways share, from its text in the store; `new` without one. name: its file below the folder."""
         if self._sharing is None:
             return new

@@ -232,7 +232,7 @@ class RouteModels:
                 if watcher is not None:
                     fields |= {"stream": True, "stream_options": {"include_usage": True}}
                 reply = await provider.send(replace(request, fields=fields), key)
-        except (Unreachable, JSONEncodeError):  # the latter if the request is nested too deeply to be encoded again
+        except Unreachable, JSONEncodeError:  # the latter if the request is nested too deeply to be encoded again
             return None
         return reply if reply.is_good else None
 

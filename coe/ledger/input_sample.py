@@ -170,7 +170,7 @@ class Reservoir:
             if "answers" in header:
                 fields["answers"] = _parse_answers(header["answers"], rows, inputs[offsets[-1] :])
             return cls(InputFormat(dtype, tuple(shape), is_pixels), rows=rows, **fields)
-        except (ValueError, KeyError, TypeError):
+        except ValueError, KeyError, TypeError:
             raise InvalidInput(Problem(name, "is a damaged sample of inputs", remedy="remove it")) from None
 
 
@@ -246,7 +246,7 @@ def sampled_times_s(path: Path) -> list[float]:
     try:
         with path.open("rb") as file:  # the header is enough, and the inputs may be large
             return [float(at_s) for _, at_s, *_ in orjson.loads(file.readline())["rows"]]
-    except (OSError, ValueError, LookupError, TypeError):
+    except OSError, ValueError, LookupError, TypeError:
         return []
 
 

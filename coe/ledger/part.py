@@ -93,5 +93,5 @@ def is_ledger(path: Path) -> bool:
     try:
         with gzip.open(path) if path.suffix == ".gz" else path.open("rb") as file:
             return file.read(len(BEGINS)) == BEGINS
-    except (OSError, EOFError):
+    except OSError, EOFError:
         return False

@@ -129,7 +129,7 @@ def plan_in(path: Path) -> str | None:
     """The plan in a file's first line; None where it has none."""
     try:
         _, line, is_whole = next(_numbered(path))
-    except (OSError, InvalidInput):
+    except OSError, InvalidInput:
         return None  # the reader of the whole file reports what is wrong with it
     header = _parsed(path, 1, line) if is_whole else None
     return plan_named_by(header, path) if isinstance(header, dict) else None

@@ -309,7 +309,7 @@ def files_in(folder: Path) -> list[Path]:
     """The lines and sums in a folder."""
     try:
         names = os.listdir(folder)
-    except (FileNotFoundError, NotADirectoryError, PermissionError):
+    except FileNotFoundError, NotADirectoryError, PermissionError:
         return []
     return [folder / name for name in sorted(names) if name.endswith(ENDINGS)]
 

@@ -330,7 +330,7 @@ class Ledger:
         records = self._write_queue[:RECORDS_PER_WRITE]
         try:
             text, lines, tally = self._encode(records)
-        except (TypeError, ValueError):
+        except TypeError, ValueError:
             # A record that cannot be encoded must not hold back the others.
             records = self._drop_invalid(records)
             self._write_queue[:RECORDS_PER_WRITE] = records

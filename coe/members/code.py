@@ -264,7 +264,7 @@ def _imports(source: Path, folder: Path) -> Iterator[Path]:
     """Return the folder's files that a module imports anywhere in its code. A checkout of coe counts as installed."""
     try:
         statements = _import_statements(source.read_bytes())
-    except (OSError, SyntaxError, ValueError):  # reported when the file is loaded
+    except OSError, SyntaxError, ValueError:  # reported when the file is loaded
         return
     for node in statements:
         if isinstance(node, ast.Import):

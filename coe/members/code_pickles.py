@@ -25,7 +25,7 @@ from contextlib import contextmanager, suppress
 from dataclasses import asdict, dataclass
 from pathlib import PurePath
 from types import CellType, CodeType, FunctionType, ModuleType
-from typing import Any, TypeGuard, TypeVar
+from typing import Any, TypeGuard
 
 import cloudpickle
 
@@ -64,8 +64,6 @@ _MARSHAL_VERSION = 2
 _TRACKING_ID = -2
 """The position of the class ID among the arguments of cloudpickle's constructors, which its stored files fix."""
 _HEADER_START = re.compile(rb'\{"kind": "saved_model", ')
-
-T = TypeVar("T")
 
 
 @dataclass(frozen=True)
@@ -335,7 +333,9 @@ def _with_module_parts(function: FunctionType, reduced: tuple[Any, ...], evaluat
     slots["__globals__"] = {name: _part_of(value, paths[name]) for name, value in slots["__globals__"].items()}
     slots["_cloudpickle_submodules"] = [m for m in slots["_cloudpickle_submodules"] if not _is_saved_module(m)]
     if function.__closure__:
-        slots["__closure__"] = tuple(map(part_in_cell, function.__code__.co_freevars, function.__closure__))
+        slots["__closure__"] = tuple(
+            map(part_in_cell, function.__code__.co_freevars, function.__closure__, strict=True)
+        )
 
     # If the code reads these paths of the user's machine, they are among its variables.
     for name in ("__file__", "__path__"):
@@ -372,7 +372,7 @@ def check_header(header: str) -> None:
     check_version("pickle", json.loads(header)["version"], VERSION)
 
 
-def last(*values: T) -> T:
+def last[T](*values: T) -> T:
     """Return the last argument."""
     return values[-1]
 

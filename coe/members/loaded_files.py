@@ -6,9 +6,7 @@ from collections.abc import Callable, Iterator
 from contextlib import contextmanager
 from contextvars import ContextVar
 from pathlib import Path
-from typing import Any, NamedTuple, TypeVar, cast
-
-T = TypeVar("T")
+from typing import Any, NamedTuple, cast
 
 MAX_KEPT_BYTES = 256 * 2**20
 """The size of all files whose content is kept. Larger models may not fit into memory together."""
@@ -33,7 +31,7 @@ def keeping_loaded_files() -> Iterator[None]:
         _contents.reset(token)
 
 
-def load_once(path: Path, options: object, load: Callable[[], T]) -> T:
+def load_once[T](path: Path, options: object, load: Callable[[], T]) -> T:
     """Return the content of a file, which callers must not modify.
 
     Args:

@@ -54,7 +54,7 @@ def with_fleet_prices(options: Sequence[PlacementOption], plan: Plan, request: P
         others = (pin for pin in request.pins if pin.member != option.model)
         try:
             return monthly(schedule(replace(request, pins=(*others, forced)))).usd
-        except (Infeasible, InvalidInput):
+        except Infeasible, InvalidInput:
             return None
 
     return [replace(option, fleet_usd_per_month=fleet_usd(option)) for option in options]

@@ -52,7 +52,7 @@ def read_answered_rows(path: Path) -> tuple[AnsweredRows, dict[str, Any]]:
 
         x = _pop_inputs(arrays)
         return AnsweredRows(x, **{name: arrays.pop(name) for name in _COLUMNS}), arrays
-    except (OSError, ValueError, KeyError, EOFError, NotImplementedError, RuntimeError, zipfile.BadZipFile):
+    except OSError, ValueError, KeyError, EOFError, NotImplementedError, RuntimeError, zipfile.BadZipFile:
         is_round = path.name in (TRAINING_FILE, HELD_OUT_FILE)
         remedy = "restore it, or name other rows in `data`" if is_round else "remove it"
         raise InvalidInput(Problem(str(path), "cannot be read as answered queries", remedy=remedy)) from None

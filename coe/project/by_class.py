@@ -14,7 +14,7 @@ from __future__ import annotations
 import json
 import re
 from collections.abc import Mapping, Sequence
-from typing import Annotated, Final, Literal, TypeVar
+from typing import Annotated, Final, Literal
 
 import numpy as np
 import yaml
@@ -71,10 +71,8 @@ def _prices(value: object) -> object:
 
 MistakePrices = Annotated[dict[str, dict[str, float]], BeforeValidator(_prices)]
 
-_T = TypeVar("_T")
 
-
-def named(where: str, given: Mapping[str, _T], classes: Sequence[str]) -> dict[str, _T]:
+def named[T](where: str, given: Mapping[str, T], classes: Sequence[str]) -> dict[str, T]:
     """The same with the names that the classes have in the data. `InvalidInput` for one that is none of them."""
     spelled = {**{_in_yaml(name): name for name in classes}, **{name: name for name in classes}}
     for name in given:
@@ -95,5 +93,5 @@ def _in_yaml(name: str) -> str:
     """The key that a file gives for this name without quotation marks: ``false`` for no, ``1`` for 1."""
     try:
         return str(next(iter(json.loads(json.dumps({yaml.safe_load(name): 0})))))
-    except (yaml.YAMLError, TypeError):
+    except yaml.YAMLError, TypeError:
         return name

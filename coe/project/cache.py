@@ -12,7 +12,7 @@ import json
 from collections.abc import Callable, Iterable, Mapping
 from contextlib import suppress
 from pathlib import Path
-from typing import Any, TypeVar, cast
+from typing import Any, cast
 
 from pydantic import TypeAdapter, ValidationError
 
@@ -33,7 +33,6 @@ RESULTS = "results"
 
 _STALE = object()
 
-T = TypeVar("T")
 
 Fingerprints = Mapping[str, str]
 """The fingerprint of each input of a result, by the input's name."""
@@ -93,7 +92,7 @@ class ProjectCache:
         if not gitignore.exists():
             files.write_text(gitignore, "*\n")
 
-    def get(
+    def get[T](
         self,
         name: str,
         inputs: Fingerprints,
@@ -127,7 +126,7 @@ class ProjectCache:
         self._loaded[name] = ((_file_state(path), inputs), value)
         return cast(T, value)
 
-    def get_json(self, name: str, inputs: Fingerprints, kind: Any, compute: Callable[[], T]) -> T:
+    def get_json[T](self, name: str, inputs: Fingerprints, kind: Any, compute: Callable[[], T]) -> T:
         """Return `get` for a value of the type `kind`, which pydantic converts from and to JSON."""
         adapter: TypeAdapter[T] = TypeAdapter(kind)
         return self.get(
@@ -142,7 +141,7 @@ class ProjectCache:
         """Return `get_json` for notes."""
         return load_notes(self.get_json(name, inputs, list[dict[str, Any]], lambda: dump_notes(compute())))
 
-    def get_result(self, name: str, kind: Any, arguments: object, compute: Callable[[], T]) -> T:
+    def get_result[T](self, name: str, kind: Any, arguments: object, compute: Callable[[], T]) -> T:
         """Return `get_json` for a pure function, which only saves time.
 
         `arguments` are the complete values that it reads, so a field that is added to one of them counts too.
@@ -250,7 +249,7 @@ class ProjectCache:
     def _read_manifest(self) -> dict[str, object]:
         try:
             manifest = json.loads(self.path(MANIFEST).read_text(encoding="utf-8"))
-        except (OSError, ValueError):
+        except OSError, ValueError:
             return {}
         return manifest if isinstance(manifest, dict) else {}
 

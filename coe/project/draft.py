@@ -86,7 +86,7 @@ def settle_draft(cache: ProjectCache, data_file: str | None) -> None:
     try:
         intent = read_fields(cache.path(_INTENT))
         is_committed = intent["data_file"] == data_file
-    except (FileNotFoundError, ValueError, KeyError):  # it was being created or deleted
+    except FileNotFoundError, ValueError, KeyError:  # it was being created or deleted
         pass
     else:
         if is_committed:

@@ -9,7 +9,7 @@ from collections.abc import Callable, Iterator
 from contextlib import contextmanager, suppress
 from functools import cached_property, partial
 from pathlib import Path
-from typing import TYPE_CHECKING, TypeVar
+from typing import TYPE_CHECKING
 
 from coe.members.loaded_files import keeping_loaded_files
 from coe.project.cache import ProjectCache, digest
@@ -27,7 +27,6 @@ if TYPE_CHECKING:
 
 log = logging.getLogger("coe")
 
-T = TypeVar("T")
 
 Progress = Callable[[str, int, int], None]
 """A callback for long steps, which gets the step's name, the work done and the total work.
@@ -137,7 +136,7 @@ def locked(project: ProjectFolder, purpose: str) -> Iterator[None]:
         yield
 
 
-def run_as_reader(project: ProjectFolder, purpose: str, command: Callable[[], T]) -> T:
+def run_as_reader[T](project: ProjectFolder, purpose: str, command: Callable[[], T]) -> T:
     """Return the result of a command that enters `locked` only if it has to write; see `coe.project.reading`."""
     tidy_unless_busy(project.folder)
     version = file_version(project.folder / FILE)

@@ -84,6 +84,6 @@ def _run_git(folder: Path, *arguments: str) -> bytes:
         result = subprocess.run(
             ["git", *arguments], cwd=folder, env=environment, capture_output=True, timeout=TIMEOUT_S, check=True
         )
-    except (OSError, subprocess.SubprocessError):
+    except OSError, subprocess.SubprocessError:
         return b""
     return result.stdout

@@ -270,7 +270,7 @@ def read_history(cache: ProjectCache, *, is_local: bool) -> History:
 
     try:
         return History.model_validate(read_fields(path, HISTORY_VERSION, kind="history"))
-    except (OSError, ValueError):
+    except OSError, ValueError:
         rule = "cannot be read; it lists the releases, and whether a rollback has pinned one"
         raise InvalidInput(Problem(str(path), rule, remedy="restore it, or delete it to forget them")) from None
 

@@ -111,7 +111,7 @@ class LocalCascade:
 
         results = np.where(answers >= 0, np.array(names, dtype=object), np.array(None))
         if details:
-            results[:] = list(map(self._explained, results, run.records(routing)))
+            results[:] = list(map(self._explained, results, run.records(routing), strict=True))
         return results
 
     def _explained(self, name: str | None, record: Answer) -> dict[str, Any]:

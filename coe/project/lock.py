@@ -134,5 +134,5 @@ def _named_as_holder(folder: Path, purpose: str) -> Iterator[None]:
 def _describe_holder(folder: Path) -> str | None:
     try:
         return "`{purpose}` (process {pid} on {host})".format_map(read_fields(folder / LOCK_HOLDER))
-    except (OSError, ValueError, KeyError, CoeError):
+    except OSError, ValueError, KeyError, CoeError:
         return None

@@ -11,11 +11,8 @@ from contextlib import AbstractContextManager, ExitStack
 from contextvars import ContextVar
 from dataclasses import dataclass, field
 from pathlib import Path
-from typing import TypeVar
 
 from coe.project.lock import LockState, try_lock
-
-T = TypeVar("T")
 
 
 class _StartOver(BaseException):
@@ -42,7 +39,7 @@ class Reader:
     _has_lock: bool = field(default=False, init=False)
     _has_met_writer: bool = field(default=False, init=False)
 
-    def run(self, command: Callable[[], T]) -> T:
+    def run[T](self, command: Callable[[], T]) -> T:
         """Return a command's result. It runs at most twice."""
         if _reader_of(self.folder) is not None:
             return command()

@@ -34,7 +34,7 @@ def live_evidence(project: ProjectFolder, plan: Plan) -> LiveEvidence:
 
     try:
         latest = _latest_verdict(project, certificate)
-    except (CoeError, OSError):
+    except CoeError, OSError:
         text = f"The ledger cannot be read, so its audits were not considered: {Command('report')}"
         return LiveEvidence(warning=Note("ledger_unreadable", text))
 

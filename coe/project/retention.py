@@ -202,7 +202,7 @@ class PrivateRows:
         try:
             source = self.cache.folder.parent / read_fields(self.cache.path(EMBEDDED_DATA))["file"]
             is_expired = source.resolve().is_relative_to(exports.resolve()) and not source.exists()
-        except (OSError, ValueError, KeyError, TypeError):
+        except OSError, ValueError, KeyError, TypeError:
             is_expired = exports.exists()
 
         if is_expired:

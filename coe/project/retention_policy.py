@@ -65,7 +65,7 @@ def read_row_settings(folder: Path) -> RowSettings | None:
         keys = files.yaml_mapping(folder / FILE)
         data = {"file": keys["data"]} if isinstance(keys["data"], str) else keys["data"]
         return RowSettings(Data.model_validate(data), LedgerLimits.model_validate(keys["service"]["ledger"]))
-    except (CoeError, ValidationError, KeyError, TypeError):
+    except CoeError, ValidationError, KeyError, TypeError:
         return None
 
 

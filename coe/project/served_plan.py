@@ -16,5 +16,5 @@ def last_served(cache: ProjectCache) -> Plan | None:
     """Return that plan, or None if there is none or its file cannot be read."""
     try:
         return files.read(cache.path(SERVED), Plan)
-    except (InvalidInput, OSError):
+    except InvalidInput, OSError:
         return None

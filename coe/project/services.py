@@ -14,7 +14,7 @@ import re
 from collections.abc import Callable, Collection, Iterator, Sequence
 from contextlib import contextmanager, suppress
 from pathlib import Path, PurePosixPath
-from typing import Annotated, TypeVar
+from typing import Annotated
 
 from pydantic import Field
 
@@ -25,8 +25,6 @@ from coe.io.storage.migrations.services import FORMER_APPLICATION_NAME
 from coe.io.storage.versioned import VERSION
 from coe.project.store_entries import SERVICE_INDEX, SERVICES
 from coe.types import FrozenModel
-
-T = TypeVar("T")
 
 Subfolder = Annotated[str, Field(pattern=rf"^({SERVICES}/[\w-]+)?$")]
 
@@ -177,7 +175,7 @@ def is_default_name(application: str, project: str) -> bool:
     return application in (project, "default", FORMER_APPLICATION_NAME)
 
 
-def narrow(candidates: Sequence[T], *preferences: Callable[[T], bool]) -> list[T]:
+def narrow[T](candidates: Sequence[T], *preferences: Callable[[T], bool]) -> list[T]:
     """Apply each preference in turn, unless no candidate meets it."""
     remaining = list(candidates)
     for is_preferred in preferences:
@@ -209,7 +207,7 @@ def parse_index(content: bytes, place: str) -> ServiceIndex:
         fields = json.loads(content)
         check_version(place, fields.get("version"), VERSION)
         return ServiceIndex.model_validate(migrate(fields, place, kind="service_index"))
-    except (ValueError, AttributeError):
+    except ValueError, AttributeError:
         remedy = f"restore it, or delete it and the folder {SERVICES} beside it to forget all but the first service"
         raise InvalidInput(Problem(place, "cannot be read; it lists the project's services", remedy=remedy)) from None
 

@@ -105,7 +105,7 @@ def head_labels(model: Path) -> tuple[str, ...]:
     """Return the labels that the config in a transformer's folder names, if it can be read."""
     try:
         return config_labels(json.loads((model / "config.json").read_bytes()))
-    except (OSError, ValueError):
+    except OSError, ValueError:
         return ()
 
 

@@ -10,7 +10,7 @@ from __future__ import annotations
 import math
 from collections import OrderedDict
 from collections.abc import Callable, Collection, Sequence
-from typing import Generic, NamedTuple, Protocol, TypeVar
+from typing import NamedTuple, Protocol
 
 ROUTER = "router"
 """The name of the routers' deployment."""
@@ -61,10 +61,7 @@ class Replica(Protocol):
         """Return the number of batches that a new one would have to wait for."""
 
 
-R = TypeVar("R", bound=Replica)
-
-
-class Balancer(Generic[R]):
+class Balancer[R: Replica]:
     """Chooses among the replicas of one deployment.
 
     Args:

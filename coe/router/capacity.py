@@ -6,15 +6,12 @@ import asyncio
 import math
 from collections import deque
 from collections.abc import Callable, Mapping, Sequence
-from typing import TypeVar
 
 from coe.cost.capacity import at_work, batches_in_flight, in_flight, part_of
 from coe.types import Placement
 
 MIN_LONE_ARRIVALS = 50
 """A batch stops waiting for more queries after this many consecutive arrivals that had no batch to join."""
-
-Number = TypeVar("Number", int, float)
 
 
 class TierCapacity:
@@ -142,7 +139,7 @@ class TierCapacity:
 
     # --- Totals of all routers ----------------------------------------------------------------------------------------
 
-    def _sum_by_member(self, figure: Callable[[str], Number]) -> list[Number]:
+    def _sum_by_member[Number: (int, float)](self, figure: Callable[[str], Number]) -> list[Number]:
         """Return, for each member, the sum of a figure over its deployments."""
         return [sum(map(figure, self._serving(deployments))) for deployments in self._deployments_by_member]
 

@@ -6,7 +6,7 @@ import asyncio
 import math
 from collections.abc import Awaitable, Callable, Collection, Mapping, Sequence
 from dataclasses import dataclass, field
-from typing import Any, Protocol, TypeVar
+from typing import Any, Protocol
 
 from coe.router.cold_start import ColdTiers
 from coe.router.demand import DemandMeter
@@ -19,8 +19,6 @@ from coe.types.tables import Decision
 
 CLOSING_GRACE_S = 0.2
 """How long a closing router waits for its calls in flight."""
-
-T = TypeVar("T")
 
 
 class QueryListener(Protocol):
@@ -56,7 +54,7 @@ class BackgroundTasks:
     def __len__(self) -> int:
         return len(self._tasks)
 
-    def start(self, work: Awaitable[T]) -> asyncio.Future[T]:
+    def start[T](self, work: Awaitable[T]) -> asyncio.Future[T]:
         """Run `work` in the background until it ends or the router closes."""
         task = asyncio.ensure_future(work)
         self._tasks[task] = None

@@ -145,7 +145,7 @@ def _from_python(values: list[Any]) -> Any:
     if types <= {int} or types == {str}:
         try:
             return arrow.array(values)
-        except (OverflowError, UnicodeEncodeError, arrow.ArrowInvalid):
+        except OverflowError, UnicodeEncodeError, arrow.ArrowInvalid:
             pass
     return string_array(values)
 

@@ -8,7 +8,7 @@ from contextlib import suppress
 from dataclasses import dataclass, replace
 from functools import partial
 from pathlib import Path
-from typing import Any, TypeVar
+from typing import Any
 
 import numpy as np
 import orjson
@@ -23,8 +23,6 @@ from coe.io.data.table import Cells, Place, Table, cell_place
 from coe.members.token_limits import LengthGuard, too_long_problem
 from coe.scoring.source import TableSource, rows_of
 from coe.types import IntArray, Pool
-
-T = TypeVar("T")
 
 
 @dataclass(frozen=True)
@@ -168,7 +166,7 @@ class ItemSchema:
             raise InvalidInput(Problem(where, "must be a finite number", str(x[is_invalid][0])))
 
 
-def bisect_failures(
+def bisect_failures[T](
     function: Callable[[slice], T], span: slice, error_type: type[Exception]
 ) -> Iterator[tuple[slice, T | Exception]]:
     """Call a function on a span of rows, halving the span after an error until each failing row stands alone.

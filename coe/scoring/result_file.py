@@ -305,7 +305,7 @@ class ResultFile:
         try:
             with self._file_system.open_input_file(path) as file:
                 return set(COLUMNS) <= set(parquet.read_schema(file).names)
-        except (OSError, arrow.ArrowException):
+        except OSError, arrow.ArrowException:
             return False
 
     def _existing_parts(self) -> list[str]:

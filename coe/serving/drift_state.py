@@ -230,7 +230,7 @@ class DriftMemory:
             state = None if content is None else _parse(content)
         except NewerVersion:
             self._report(store, "was written by a newer release of coe. Upgrade coe")
-        except (ValueError, PermissionError):
+        except ValueError, PermissionError:
             self._report(store, "is damaged, or private to another user. Restore it")
         else:
             self._unreadable.pop(store, None)

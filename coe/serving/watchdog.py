@@ -9,7 +9,7 @@ import itertools
 import time
 from collections.abc import Callable
 from concurrent.futures import Future
-from typing import Any, NamedTuple, TypeVar
+from typing import Any, NamedTuple
 
 from coe.router.queries import Batch, holds_files
 
@@ -19,8 +19,6 @@ MARGIN = 10
 """A call may take this multiple of the SLO, and of the time that the largest input so far suggests for its size."""
 MAX_GUESS_S = 300.0
 """The most that a call gets on a guess: that it has to compile, or that its time grows with its size."""
-
-T = TypeVar("T")
 
 
 class _RunningCall(NamedTuple):
@@ -55,7 +53,7 @@ class Watchdog:
         self._longest_s = max(self._longest_s, min(self._clock() - self._created_s, MAX_GUESS_S / 2))
         self._largest = None
 
-    def run(self, call: Callable[[], T], batch: Batch) -> T:
+    def run[T](self, call: Callable[[], T], batch: Batch) -> T:
         """Make a call that works on `batch`, and return its result."""
         size = _size_of(batch)
         number = next(self._numbers)

@@ -229,7 +229,7 @@ def month_period(month: str, zone: tzinfo = UTC) -> tuple[float, float]:
     try:
         first = datetime.strptime(month, "%Y-%m").replace(tzinfo=zone)
         return first.timestamp(), (first + timedelta(days=32)).replace(day=1).timestamp()
-    except (ValueError, OverflowError):
+    except ValueError, OverflowError:
         raise InvalidInput(Problem("--month", "must be a year and a month", month, "write it like 2026-12")) from None
 
 

@@ -237,7 +237,7 @@ def _parse_classes(classes: tuple[str, ...]) -> LabelSets | None:
         members = (json.loads(name) for name in classes[1:] if not name.startswith(OTHER_SET))
         labels = [label for (label,) in takewhile(lambda labels: len(labels) == 1, members)]
         sets = LabelSets(classes, labels)
-    except (ValueError, TypeError, KeyError):  # ordinary classes, of which one is named like the empty set
+    except ValueError, TypeError, KeyError:  # ordinary classes, of which one is named like the empty set
         return None
 
     make_classes = checksum_classes if sets.has_checksums else set_classes

@@ -58,7 +58,7 @@ class ItemHashes(FrozenModel):
     def _can_be_read(self) -> Self:
         try:
             kept = len(self._kept())
-        except (binascii.Error, zlib.error, ValueError):
+        except binascii.Error, zlib.error, ValueError:
             kept = 0
         if not 0 < kept <= self.items:
             raise ValueError("packed: is damaged; regenerate this file")

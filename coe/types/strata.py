@@ -87,4 +87,5 @@ class Strata:
         part = self.weights[order] / len(order)
         count = int(1 / part.max()) if once else len(order)
         drawn = np.searchsorted(np.cumsum(part) * count, np.arange(count) + 0.5).clip(max=len(order) - 1)
-        return np.sort(order[drawn])
+        rows: IntArray = np.sort(order[drawn])
+        return rows

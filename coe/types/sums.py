@@ -5,7 +5,6 @@ from __future__ import annotations
 import math
 from collections.abc import Iterable, Mapping
 from dataclasses import dataclass, field, replace
-from typing import TypeVar
 
 import numpy as np
 
@@ -27,7 +26,6 @@ Period = tuple[float, float]
 ALL_TIME: Period = (-math.inf, math.inf)
 TIMED = ("ok", "late")
 """The statuses of calls whose duration is the replica's own report."""
-K = TypeVar("K")
 
 
 @dataclass(slots=True)
@@ -247,7 +245,7 @@ def highest(*values: float | None) -> float | None:
     return max((value for value in values if value is not None), default=None)
 
 
-def add_counts(counts: dict[K, int], more: Mapping[K, int]) -> None:
+def add_counts[K](counts: dict[K, int], more: Mapping[K, int]) -> None:
     """Add `more` to `counts`, key by key."""
     for key, count in more.items():
         counts[key] = counts.get(key, 0) + count

@@ -6,13 +6,9 @@ import asyncio
 from collections.abc import Callable
 from concurrent.futures import ThreadPoolExecutor
 from functools import wraps
-from typing import ParamSpec, TypeVar
-
-P = ParamSpec("P")
-T = TypeVar("T")
 
 
-def outside_event_loop(function: Callable[P, T]) -> Callable[P, T]:
+def outside_event_loop[**P, T](function: Callable[P, T]) -> Callable[P, T]:
     """Make a blocking function run in another thread if the caller's thread has a running event loop."""
 
     @wraps(function)

@@ -4,14 +4,11 @@ from __future__ import annotations
 
 import importlib
 from collections.abc import Mapping
-from typing import TypeVar
 
 from coe.errors import CoeError, InvalidInput, Problem
 
-T = TypeVar("T")
 
-
-def resolve(name: str, known: Mapping[str, T], what: str) -> T:
+def resolve[T](name: str, known: Mapping[str, T], what: str) -> T:
     """The plug-in called `name`. `what` names the kind in errors: rule, runner, …
 
     Raises `InvalidInput` for an unknown name, and for a dotted path that cannot be imported.
@@ -26,7 +23,7 @@ def resolve(name: str, known: Mapping[str, T], what: str) -> T:
     return found
 
 
-def import_path(path: str, what: str) -> T:  # type: ignore[type-var]  # the caller states the type
+def import_path[T](path: str, what: str) -> T:  # type: ignore[type-var]  # the caller states the type
     """The object at ``package.module:attribute``; `InvalidInput` says what could not be imported."""
     module_name, _, attribute = path.partition(":")
     try:

@@ -178,7 +178,7 @@ def test_prices_and_median_speeds_per_gpu_give_the_offers(convert, monkeypatch):
             '// generated at 2026-01-02T03:04:05Z\n"us-east-1": {"c5.xlarge": 0.2, "t3.xlarge": 0.1, "g6.xlarge": 0.9}'
         ),
         karpenter.AWS_INSTANCE_TYPES: "".join(
-            map(aws_section, ("c5.xlarge", "t3.xlarge", "g6.xlarge"), (cpu, cpu, gpu))
+            map(aws_section, ("c5.xlarge", "t3.xlarge", "g6.xlarge"), (cpu, cpu, gpu), strict=True)
         ),
     }
     markets = {"on_demand": {"g2-standard-24": 2.0}, "spot": {"g2-standard-24": 1.0}}

@@ -93,7 +93,7 @@ class Watcher:
                     rss[kind] += 1024 * int(re.findall(r"VmRSS:\s+(\d+)", status)[0])
                     threads[kind] += int(re.findall(r"Threads:\s+(\d+)", status)[0])
                     files[kind] += len(list((process / "fd").iterdir()))
-            except (OSError, IndexError):
+            except OSError, IndexError:
                 continue  # it has ended meanwhile
         parts = list(self.ledger.glob("*.jsonl*"))
         return Sample(at_s, rss, files, threads, self._tasks(), sum(p.stat().st_size for p in parts), len(parts))

@@ -6,7 +6,7 @@ import asyncio
 import json
 import subprocess
 from collections.abc import Callable, Iterator
-from typing import Any, TypeVar
+from typing import Any
 
 import pytest
 from openai import AsyncOpenAI
@@ -14,7 +14,6 @@ from pydantic import BaseModel
 
 from tests.gateway.gateway_case import SUM, Case, served
 
-T = TypeVar("T")
 TOOL = {
     "type": "function",
     "function": {
@@ -47,7 +46,7 @@ def case(request: pytest.FixtureRequest) -> Iterator[Case]:
         yield running
 
 
-def asked(case: Case, ask: Callable[[], T]) -> T:
+def asked[T](case: Case, ask: Callable[[], T]) -> T:
     """The reply to a client once the route has its status: from the expensive model, or from cheap ones alone."""
     ask()
     case.settle()

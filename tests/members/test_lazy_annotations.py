@@ -26,7 +26,6 @@ def test_an_estimator_takes_its_weights():
     from coe.estimator.fit_params import _weight_key
 
     class Estimator:
-        def fit(self, x: ArrayLike, y: ArrayLike, sample_weight: ArrayLike | None = None):
-            return self
+        def fit(self, x: ArrayLike, y: ArrayLike, sample_weight: ArrayLike | None = None): ...
 
     assert _weight_key("large", Estimator()) == "sample_weight"

@@ -5,7 +5,7 @@ from __future__ import annotations
 import asyncio
 from collections.abc import AsyncIterator, Awaitable, Callable, Coroutine, Iterable
 from contextlib import asynccontextmanager
-from typing import Any, TypeVar
+from typing import Any
 
 import numpy as np
 
@@ -18,7 +18,6 @@ from coe.types.records import Answer, BatchRun, Record
 from coe.types.tables import PredictionTable
 from tests.support import factories
 
-T = TypeVar("T")
 Member = Callable[[Placement, np.ndarray], Awaitable[MemberReply]]
 
 TABLE = factories.table(n=120)
@@ -114,7 +113,7 @@ class Service:
 
         return answer
 
-    def during(self, talk: Coroutine[Any, Any, T]) -> T:
+    def during[T](self, talk: Coroutine[Any, Any, T]) -> T:
         """The result of a coroutine while the queues run, on a virtual clock."""
 
         async def all_of_it() -> T:

@@ -5,7 +5,6 @@ from __future__ import annotations
 import os
 import sys
 from collections.abc import Generator
-from typing import TypeVar
 
 import pytest
 
@@ -30,10 +29,7 @@ def needs_linux(feature: str) -> pytest.MarkDecorator:
     return pytest.mark.skipif(sys.platform != "linux", reason=f"needs Linux for {feature}")
 
 
-Report = TypeVar("Report", pytest.TestReport, pytest.CollectReport)
-
-
-def _checked(report: Report) -> Report:
+def _checked[Report: (pytest.TestReport, pytest.CollectReport)](report: Report) -> Report:
     """The report, failed if it is of a skip that CI does not accept."""
     if os.environ.get("CI") and report.skipped and not hasattr(report, "wasxfail"):
         reason = report.longrepr[2]

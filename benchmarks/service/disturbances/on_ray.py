@@ -102,7 +102,7 @@ async def send(app: str, seconds: float) -> dict[str, object]:
         return "late" if response.elapsed.total_seconds() > SLO_S else "in time"
 
     async with httpx.AsyncClient(timeout=10, limits=httpx.Limits(), trust_env=False) as client:
-        outcomes = await asyncio.gather(*map(partial(ask, client), due_s, values))
+        outcomes = await asyncio.gather(*map(partial(ask, client), due_s, values, strict=True))
 
     lost_s = due_s[~np.isin(outcomes, ["in time", "late"])]
     return {"app": app, **Counter(outcomes), "last loss, s": float(lost_s.max(initial=0))}

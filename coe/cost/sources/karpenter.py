@@ -104,6 +104,6 @@ def _google(text: str) -> MachinePrices:
             for market, machines in markets.items()
             for machine, usd in machines.items()
         }
-    except (ValueError, TypeError, AttributeError, KeyError):
+    except ValueError, TypeError, AttributeError, KeyError:
         prices = {}
     return MachinePrices("gcp", prices)

@@ -185,6 +185,6 @@ def _memory_gib(info: str) -> float | None:
     try:
         gpus = ast.literal_eval(info)["Gpus"]
         size = float(gpus[0]["MemoryInfo"]["SizeInMiB"])
-    except (ValueError, SyntaxError, TypeError, KeyError, IndexError):
+    except ValueError, SyntaxError, TypeError, KeyError, IndexError:
         return None
     return (size if size < 1024 else size / 1024) or None  # RunPod's catalog has GiB in this field

@@ -37,7 +37,7 @@ def written_service(path: Path) -> Fields | None:
     try:
         text = path.read_text(encoding="utf-8")
         service = yaml.safe_load(text) if text.startswith(MARK) else None
-    except (OSError, ValueError, yaml.YAMLError):
+    except OSError, ValueError, yaml.YAMLError:
         return None
     return service if isinstance(service, dict) else None
 
@@ -49,7 +49,7 @@ def with_kept_plan(serve: Fields, service: Fields | None) -> Fields | None:
         (written,) = yaml.safe_load((service or {})["spec"]["serveConfigV2"])["applications"]
         old, new = written["args"]["plan"], application["args"]["plan"]
         is_same_kind = (EXPLICIT_CASCADE in old["inputs"]) == (EXPLICIT_CASCADE in new["inputs"])
-    except (LookupError, TypeError, ValueError, AttributeError, yaml.YAMLError):  # a gateway, or an edited file
+    except LookupError, TypeError, ValueError, AttributeError, yaml.YAMLError:  # a gateway, or an edited file
         return None
 
     if old == new or not is_same_kind or not _is_equivalent(old, new):

@@ -22,7 +22,7 @@ def restart_notes(folder: Path, texts: Mapping[str, str]) -> Iterator[str]:
     for name in texts.keys() & {"aws.yaml", "gcp.yaml"}:
         try:
             changes = list(_changes(folder, texts, name))
-        except (OSError, ValueError, LookupError, TypeError, yaml.YAMLError):  # there are no usable earlier files
+        except OSError, ValueError, LookupError, TypeError, yaml.YAMLError:  # there are no usable earlier files
             continue
 
         if changes:

@@ -81,7 +81,7 @@ class Incumbent:
         try:
             observe_service(self.project, self.project.stages)
             return self.project.plan()
-        except (CannotCertify, Infeasible):
+        except CannotCertify, Infeasible:
             return None
 
     def _recorded_plan(self) -> Plan | None:

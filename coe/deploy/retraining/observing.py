@@ -63,7 +63,7 @@ def observe_service(project: ProjectFolder, stages: Stages) -> list[Note]:
     warnings = list(_fetch_ledger(project))
     try:
         hours = served_hours(project)
-    except (CoeError, OSError):
+    except CoeError, OSError:
         text = f"The ledger cannot be read, so the plan ignores its latest timings: {Command('report')}"
         return [*warnings, Note("ledger_unreadable", text)]
 

@@ -191,7 +191,7 @@ class _Challenge:
 
         try:
             return candidate.stages.plans.plan()
-        except (CannotCertify, Infeasible):
+        except CannotCertify, Infeasible:
             if self.running is None:
                 raise
             return None

@@ -49,7 +49,7 @@ def changed_files(project: ProjectFolder, plan: Plan) -> list[str]:
     """Return the names of the files that differ from their record, or an empty list if the plan has no record."""
     try:
         record = read_fields(_record_path(project, plan))
-    except (OSError, ValueError):
+    except OSError, ValueError:
         return []
 
     changed = [] if record["settings"] == _settings_digest(project) else [FILE]

@@ -109,7 +109,7 @@ class ClassifierProject(ProjectFolder):
         workload = self.stages.requirements.workload(load)
         try:
             payload = self.stages.requirements.payload
-        except (InvalidInput, Unavailable):  # `predictions`, which every plan needs, raises the same error
+        except InvalidInput, Unavailable:  # `predictions`, which every plan needs, raises the same error
             return workload
         return workload.model_copy(update={"payload": payload})
 
@@ -208,7 +208,7 @@ class ClassifierProject(ProjectFolder):
 
         try:
             self._update_record(self._record_of(plan, self._served_audits_of(plan)))
-        except (CoeError, OSError):  # also a read-only folder
+        except CoeError, OSError:  # also a read-only folder
             self._delete_record()
         self._recorded = plan, self.file
 

@@ -144,7 +144,7 @@ def _release(project: ProjectFolder) -> str:
     try:
         application = yaml.safe_load(project.cache.path(CONFIG).read_text(encoding="utf-8"))["applications"][0]
         return str(application["runtime_env"]["env_vars"][RELEASE_ENV])
-    except (OSError, yaml.YAMLError, KeyError, TypeError, ValueError):
+    except OSError, yaml.YAMLError, KeyError, TypeError, ValueError:
         return ""
 
 

@@ -389,7 +389,7 @@ def _parse(content: bytes, place: str) -> ServiceRecord:
         fields = json.loads(content)
         check_version(place, fields.get("version"), HISTORY_VERSION)
         return ServiceRecord.model_validate(migrate(fields, place, kind="service_record"))
-    except (ValueError, AttributeError):
+    except ValueError, AttributeError:
         raise ValueError(f"{place} is damaged; delete it, and the next deployment restores it from .coe") from None
 
 

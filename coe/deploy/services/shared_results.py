@@ -78,7 +78,7 @@ def read_results(cache: ProjectCache) -> SharedResults:
 
     try:
         return SharedResults.model_validate(read_fields(path))
-    except (OSError, ValueError):
+    except OSError, ValueError:
         raise InvalidInput(Problem(str(path), "cannot be read", remedy="delete it to use the service's copy")) from None
 
 

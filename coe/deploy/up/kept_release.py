@@ -266,7 +266,7 @@ def kept_record(project: ProjectFolder, release: Release) -> DeploymentRecord:
     path = stored_path(project.cache, release.files[RECORD])
     try:
         return DeploymentRecord.model_validate_json(path.read_bytes()).renamed(service_name(project))
-    except (OSError, ValueError):
+    except OSError, ValueError:
         raise InvalidInput(Problem(str(path), f"cannot be read; it has the plan of release {release.number}")) from None
 
 

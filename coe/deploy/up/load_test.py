@@ -146,7 +146,7 @@ def _clock_offset_s(response: httpx.Response) -> float:
     """Return how far the service's clock is ahead of this machine's, given a response that has just arrived."""
     try:
         offset_s = parsedate_to_datetime(response.headers["date"]).timestamp() - time.time()
-    except (KeyError, ValueError):
+    except KeyError, ValueError:
         return 0.0
     return offset_s if abs(offset_s) > MIN_CLOCK_OFFSET_S else 0.0
 

@@ -40,7 +40,7 @@ def plan_with_other_sizes(plans: Plans, matching: Matching) -> Plan | None:
         request = _request_on(plans, plan, tuple(offers.values()), replaced)
         fitted = schedule(request).model_copy(update={"answer_profile": plan.answer_profile})
         return _with_planned_baseline(fitted, plan, request, plans)
-    except (Infeasible, InvalidInput):
+    except Infeasible, InvalidInput:
         return None
 
 

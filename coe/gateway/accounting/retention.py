@@ -110,7 +110,7 @@ def _is_newer(path: Path) -> bool:
         check_version(str(path), json.loads(path.read_bytes()).get("version"))
     except NewerVersion:
         return True
-    except (ValueError, AttributeError):  # damaged
+    except ValueError, AttributeError:  # damaged
         pass
     return False
 
@@ -119,7 +119,7 @@ def _wanted(folder: Path) -> list[str]:
     """The names in the file `FORGET`. Raises `NewerVersion`."""
     try:
         entries = json.loads((folder / FORGET).read_text(encoding="utf-8"))
-    except (OSError, ValueError):
+    except OSError, ValueError:
         return []
 
     header, *names = migrations.forget_request(entries)

@@ -154,7 +154,7 @@ async def _replies(
         async with places:
             try:
                 found = await models[model].send(ProviderRequest(fields=fields))
-            except (Unreachable, orjson.JSONEncodeError):
+            except Unreachable, orjson.JSONEncodeError:
                 found = None
         done += 1
         if progress is not None:

@@ -302,7 +302,7 @@ class MessageTranslation:
                 return status, dumps(self._message(found))
             except _Failed as failure:
                 found = {"message": str(failure)}
-            except (LookupError, TypeError, AttributeError):
+            except LookupError, TypeError, AttributeError:
                 found = {"message": "the model's reply is not a chat completion"}
         status = BAD_GATEWAY if status == 200 else status
         return status, body if found.get("type") == "error" else dumps(

@@ -29,7 +29,7 @@ def read_whole(found: dict[str, Any]) -> Reading:
             return Reading([found], anthropic.as_completion(found))
         if found.get("object") == "response":
             return Reading([found], responses.as_completion(found), found)
-    except (LookupError, TypeError, AttributeError):
+    except LookupError, TypeError, AttributeError:
         return Reading([found])
     return Reading([found], with_plain_texts(found) if found.get("choices") else None)
 
@@ -40,7 +40,7 @@ def read_stream(events: Sequence[dict[str, Any]]) -> Reading:
     if "message_start" in kinds:
         try:
             message = anthropic.message_in(events)
-        except (LookupError, TypeError, AttributeError):
+        except LookupError, TypeError, AttributeError:
             message = None
         return Reading([]) if message is None else read_whole(message)
     if not kinds.isdisjoint(responses.ENDS):
@@ -71,7 +71,7 @@ class TextWatcher:
         for each in events_in(events):
             try:
                 self._add(each)
-            except (LookupError, TypeError, AttributeError):
+            except LookupError, TypeError, AttributeError:
                 continue
         if not self._has_call and self.letters > self._max_letters:
             self._on_prose()

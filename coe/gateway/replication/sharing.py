@@ -22,7 +22,7 @@ from collections import deque
 from collections.abc import Callable
 from itertools import islice
 from pathlib import Path
-from typing import Any, Generic, TypeVar
+from typing import Any
 
 from coe.cost import formatting
 from coe.errors import NewerVersion, Unavailable
@@ -43,10 +43,8 @@ MAX_ROUTINE = 100
 """The maximum number of a route's routine events to replay in one exchange."""
 MAX_WRITE_ATTEMPTS = 5
 
-S = TypeVar("S", bound=Shared)
 
-
-class _LocalCopy(Generic[S]):
+class _LocalCopy[S: Shared]:
     """This gateway's copy of one state, which equals the last seen stored state plus the pending events.
 
     Attributes:
@@ -172,7 +170,7 @@ class Sharing:
         self._orphan: OrphanedJournal | None = None
         """The journal of a killed gateway that is being replayed."""
 
-    def share(self, name: str, state: S, read: Callable[[str], S], text: str | None = None) -> None:
+    def share[S: Shared](self, name: str, state: S, read: Callable[[str], S], text: str | None = None) -> None:
         """Start sharing a state, or replace the object that holds a shared one.
 
         Args:

@@ -168,7 +168,7 @@ class Comparison:
             if not content.strip() or (self.forms and self.form(content) not in ("", *self.forms)):
                 return None
             return self._of_text(content)
-        except (ValueError, KeyError, IndexError, TypeError, AttributeError, ArithmeticError, RecursionError):
+        except ValueError, KeyError, IndexError, TypeError, AttributeError, ArithmeticError, RecursionError:
             return None
 
     def form(self, text: str) -> str:
@@ -218,7 +218,7 @@ def is_whole(reply: Json) -> bool:
         reason = reply["choices"][0].get("finish_reason")
         if reply.get("error") or reply["choices"][0].get("error"):
             return False
-    except (LookupError, TypeError, AttributeError):
+    except LookupError, TypeError, AttributeError:
         return False
     return reason is None or str(reason).lower().replace("-", "_") in WHOLE
 
@@ -230,7 +230,7 @@ def text_of(reply: Json) -> str:
     """The text of a reply; empty where it has none."""
     try:
         return str(reply["choices"][0]["message"].get("content") or "")
-    except (LookupError, TypeError, AttributeError):
+    except LookupError, TypeError, AttributeError:
         return ""
 
 
@@ -273,7 +273,7 @@ def comparisons_of(
         if request.get("tools") and request.get("tool_choice") != "none":
             tools = {tool["function"]["name"]: tool["function"].get("parameters") or {} for tool in request["tools"]}
             return (Comparison("tool_calls", schema=schema, tools=tools, ignore=frozenset(ignore)),)
-    except (KeyError, TypeError, AttributeError):  # not a valid request: its provider has the best error message
+    except KeyError, TypeError, AttributeError:  # not a valid request: its provider has the best error message
         return ()
     if schema is not None:
         return (Comparison("json", schema=schema, ignore=frozenset(ignore)),)
@@ -301,7 +301,7 @@ def reason_against(request: Json) -> str:
             return "offer tools that are no functions"
     except KeyError:
         return "hold images, sound or files"
-    except (TypeError, AttributeError):
+    except TypeError, AttributeError:
         return "are not valid"
     return ""
 

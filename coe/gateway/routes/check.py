@@ -149,7 +149,7 @@ class Survey:
             routing = _watching(self._routings[number], members)
             assert routing.comparison is not None
             groups = tuple(routing.comparison.groups([*cheap, call.reply]).tolist())
-            charged = (*map(self._charge, members, cheap), self._logged_usd(call))
+            charged = (*map(self._charge, members, cheap, strict=True), self._logged_usd(call))
             alike = routing.comparison.alike([*cheap, call.reply])
             usages = (*(None for _ in cheap), call.usage)
             observation = Observation(

@@ -21,15 +21,12 @@ import inspect
 from collections.abc import Callable
 from dataclasses import fields
 from functools import cache, update_wrapper
-from typing import Any, Concatenate, ParamSpec, Self, TypeVar, get_type_hints
+from typing import Any, Concatenate, Self, get_type_hints
 
 from pydantic import BeforeValidator, TypeAdapter
 
 from coe.errors import check_version
 
-P = ParamSpec("P")
-R = TypeVar("R")
-S = TypeVar("S", bound="Shared")
 MAX_GATEWAYS = 1_000
 """The most gateway processes whose latest event a state names."""
 Tell = Callable[[Any, str, tuple[Any, ...], Any], None]
@@ -81,7 +78,7 @@ class Shared:
         raise NotImplementedError
 
 
-def event(method: Callable[Concatenate[S, P], R]) -> Callable[Concatenate[S, P], R]:
+def event[S: "Shared", **P, R](method: Callable[Concatenate[S, P], R]) -> Callable[Concatenate[S, P], R]:
     """A method that changes a state, and that others are to repeat."""
     name, signature = method.__name__, inspect.signature(method)
 

@@ -7,7 +7,6 @@ the proofs whose keys have an earlier form.
 from __future__ import annotations
 
 import json
-from typing import TypeVar
 
 from pydantic import TypeAdapter, ValidationError
 
@@ -19,10 +18,8 @@ from coe.gateway.routes.route_data import RouteData
 from coe.gateway.routes.tasks import InheritedScope
 from coe.gateway.routes.transitions import EVALUATION_INTERVAL
 
-StateT = TypeVar("StateT", bound=RouteData)
 
-
-def read_state(text: str, adapter: TypeAdapter[StateT]) -> StateT:
+def read_state[StateT: RouteData](text: str, adapter: TypeAdapter[StateT]) -> StateT:
     """Parse and migrate a route's state.
 
     Raises:

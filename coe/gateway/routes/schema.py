@@ -260,7 +260,7 @@ _KEYWORDS: Mapping[str, _Keyword] = {
             "maxItems": lambda _, value, wanted, __: len(value) <= wanted,
             "uniqueItems": _unique,
             "contains": _contains,
-            "prefixItems": lambda check, value, wanted, _: all(map(check.follows, value, wanted)),
+            "prefixItems": lambda check, value, wanted, _: all(map(check.follows, value, wanted, strict=False)),
             "items": _items,
         },
     ),

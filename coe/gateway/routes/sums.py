@@ -11,7 +11,7 @@ from collections.abc import Iterator, Mapping
 from contextlib import contextmanager
 from copy import deepcopy
 from dataclasses import fields
-from typing import Any, TypeVar
+from typing import Any
 
 from coe.gateway.routes.money import OTHERS, Bill, Month, Pairs, TaskAccount, Timeline, Totals
 from coe.gateway.routes.prompts import REST, ReplyHistory
@@ -20,10 +20,6 @@ from coe.gateway.routes.state import RouteState
 _ROUTINE = frozenset(
     {"count", "record_reply", "pay_forwarded", "pay_cancelled", "pay_failed", "pay_unanswered", "pay_cold"}
 )
-
-K = TypeVar("K")
-N = TypeVar("N", int, float)
-Sums = TypeVar("Sums", Month, Pairs, TaskAccount, Totals)
 
 
 def is_routine(name: str, arguments: tuple[Any, ...]) -> bool:
@@ -96,7 +92,7 @@ def _carry_bill(stored: Bill, before: Bill, now: Bill) -> None:
     _carry(stored.totals, before.totals, now.totals)
 
 
-def _carry(stored: Sums, before: Sums, now: Sums) -> Sums:
+def _carry[Sums: (Month, Pairs, TaskAccount, Totals)](stored: Sums, before: Sums, now: Sums) -> Sums:
     """`stored`, after the growth of each field has been added to it."""
     for field in fields(now):
         if (old := getattr(before, field.name)) != (new := getattr(now, field.name)):
@@ -105,7 +101,7 @@ def _carry(stored: Sums, before: Sums, now: Sums) -> Sums:
     return stored
 
 
-def _carried(stored: Mapping[K, N], before: Mapping[K, N], now: Mapping[K, N]) -> dict[K, N]:
+def _carried[K, N: (int, float)](stored: Mapping[K, N], before: Mapping[K, N], now: Mapping[K, N]) -> dict[K, N]:
     """The stored numbers, each with its growth."""
     changed = (key for key in {**before, **now} if before.get(key) != now.get(key))
     return {**stored, **{key: stored.get(key, 0) + (now.get(key, 0) - before.get(key, 0)) for key in changed}}

@@ -212,7 +212,7 @@ def numbers_of(cells: Cells) -> NDArray[Any] | None:
         array = np.array(cells)
         if array.dtype.kind in "fiub":
             return array
-    except (ValueError, TypeError, OverflowError):
+    except ValueError, TypeError, OverflowError:
         pass
     numbers = list(takewhile(lambda number: number is not None, map(_number, cells)))  # decimals, or some as texts
     return np.array(numbers, dtype=np.float64) if len(numbers) == len(cells) else None

@@ -29,7 +29,7 @@ def class_label_names(metadata: Mapping[bytes, bytes] | None) -> dict[str, list[
             for column, feature in features.items()
             if isinstance(feature, dict) and feature.get("_type") == "ClassLabel" and feature.get("names")
         }
-    except (KeyError, ValueError, TypeError, AttributeError):  # written by another library
+    except KeyError, ValueError, TypeError, AttributeError:  # written by another library
         return {}
 
 

@@ -130,7 +130,7 @@ def _parse_regular(lines: list[str], text: str) -> list[Any] | None:
     try:
         may_exceed_int64 = _LONG_NUMBER in text.encode().translate(_DIGITS_TO_ZEROS)
         rows = list(map(json.loads if may_exceed_int64 else orjson.loads, lines))  # orjson would round such an id
-    except (ValueError, RecursionError):
+    except ValueError, RecursionError:
         return None
     return rows if set(map(type, rows)) == {dict} else None
 

@@ -117,5 +117,5 @@ def _different(cells: Cells) -> int:
 def _are_numbers(cells: Cells) -> bool:
     try:
         return all(float(cell) == float(cell) for cell in cells)
-    except (TypeError, ValueError):
+    except TypeError, ValueError:
         return False

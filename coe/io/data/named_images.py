@@ -34,7 +34,7 @@ def named_images(table: Path, project: Path, skipped_columns: Collection[str] = 
                 if not (start / name).is_file():
                     start = start_of(name, table, project)
                 images.add((start / name).resolve(strict=True))
-            except (OSError, ValueError):  # a missing file, a URL, or a text that only ends like a path
+            except OSError, ValueError:  # a missing file, a URL, or a text that only ends like a path
                 continue
     return images
 

@@ -208,7 +208,7 @@ def _find_nulls(cells: Cells) -> BoolArray:
         return is_nan
 
     is_none = np.fromiter(map(is_, cells, repeat(None)), np.bool_, len(cells))
-    return is_none | np.fromiter(map(ne, cells, cells), np.bool_, len(cells))
+    return is_none | np.fromiter(map(ne, cells, cells, strict=True), np.bool_, len(cells))
 
 
 def _take(values: Any, indices: IntArray) -> Any:

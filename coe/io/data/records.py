@@ -315,7 +315,7 @@ def _moment(cell: Any) -> datetime:
         return cell if isinstance(cell, datetime) else datetime(cell.year, cell.month, cell.day)
     try:
         return datetime.fromisoformat(cell)
-    except (TypeError, ValueError):
+    except TypeError, ValueError:
         raise NoCell("must be a date or time such as 2024-03-01 or 2024-03-01T12:30") from None
 
 
@@ -341,7 +341,7 @@ class RecordReader:
         if type(found) is dict and len(found) == len(self._cells):
             try:
                 return orjson.dumps({name: read(found[name]) for name, read in self._cells})
-            except (KeyError, ValueError, TypeError):  # explained below
+            except KeyError, ValueError, TypeError:  # explained below
                 pass
         if not isinstance(found, dict):
             rule = f"must be an object with the columns {_few(self.columns)}"

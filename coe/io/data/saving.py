@@ -76,7 +76,7 @@ def _plain(x: Any) -> NDArray[Any] | None:
         return items.astype(np.str_).reshape(len(items), 1)
     try:
         numbers = items.astype(np.float64)
-    except (TypeError, ValueError):
+    except TypeError, ValueError:
         return None
     with np.errstate(over="ignore"):
         rounded = numbers.astype(np.float32)

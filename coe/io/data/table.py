@@ -4,7 +4,7 @@ from __future__ import annotations
 
 from collections.abc import Callable, Iterable, Mapping, Sequence
 from dataclasses import dataclass, field
-from typing import Any, TypeVar
+from typing import Any
 
 import numpy as np
 from numpy.typing import NDArray
@@ -15,7 +15,6 @@ from coe.io.data.records import NoCell, as_list
 from coe.types.notes import Note
 
 Cells = Sequence[Any] | NDArray[Any]
-C = TypeVar("C")
 Place = Callable[[int], str]
 """A function from the number of a row to its place in the file, for messages."""
 
@@ -55,7 +54,7 @@ def normalize_names(names: Sequence[str]) -> list[str]:
     return normalized if len(set(normalized)) == len(set(names)) else list(names)
 
 
-def plainly_named(columns: dict[str, C]) -> dict[str, C]:
+def plainly_named[C](columns: dict[str, C]) -> dict[str, C]:
     """Return the same columns under their normalized names."""
     return dict(zip(normalize_names(list(columns)), columns.values(), strict=True))
 

@@ -189,5 +189,5 @@ def _read_two_lines(file: DataFile) -> bytes:
 def _is_object(line: str) -> bool:
     try:
         return isinstance(json.loads(line), dict)
-    except (ValueError, RecursionError):
+    except ValueError, RecursionError:
         return False

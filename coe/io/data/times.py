@@ -49,7 +49,7 @@ def parse_moment(text: str, *, day_first: bool = False) -> datetime | None:
     day_first = day_first or _DOTTED_DATE.match(text) is not None
     try:
         moment = parser.parse(plain, default=datetime.min, dayfirst=day_first, tzinfos=_zone)
-    except (ValueError, KeyError, ArithmeticError):
+    except ValueError, KeyError, ArithmeticError:
         return None
     return moment if moment.year >= 1000 else None
 

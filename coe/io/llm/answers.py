@@ -146,7 +146,7 @@ def as_number(text: str) -> str:
     try:
         value = Fraction(plain)
         return str(value.numerator) if value.denominator == 1 else repr(float(value))
-    except (ValueError, ArithmeticError):
+    except ValueError, ArithmeticError:
         return text.strip()
 
 

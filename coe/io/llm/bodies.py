@@ -62,7 +62,7 @@ def object_in(body: bytes) -> dict[str, Any]:
     unreadable = Unreadable()
     try:
         lenient = json.loads(body)
-    except (ValueError, RecursionError):
+    except ValueError, RecursionError:
         return unreadable
     if isinstance(lenient, dict) and isinstance(lenient.get("model"), str):
         unreadable["model"], unreadable.lenient = lenient["model"], lenient

@@ -111,7 +111,7 @@ def assembled(events: Sequence[Json]) -> dict[str, Any] | None:
         choices = _choices(events)
         if any(each.get("error") for event in events for each in (event, *(event.get("choices") or ()))):
             return None
-    except (TypeError, AttributeError):
+    except TypeError, AttributeError:
         return None
     if not choices or any(choice["finish_reason"] is None for choice in choices):
         return None

@@ -20,7 +20,7 @@ from coe.io.storage.atomic import check_place, write_atomically, write_text
 from coe.io.storage.migrations import migrate
 from coe.io.storage.parsing import LineNumbers, dotted, parse_mapping, read_text
 from coe.io.storage.predictions import read_npz, read_predictions, write_predictions
-from coe.io.storage.validation import ModelT, validate, wrong_kind_error
+from coe.io.storage.validation import validate, wrong_kind_error
 from coe.types import (
     Access,
     Audits,
@@ -113,7 +113,7 @@ LAZY_KINDS = {
 """Further kinds, whose classes are imported only when `read_any` meets such a file."""
 
 
-def read(path: str | Path, noun: type[ModelT]) -> ModelT:
+def read[ModelT: FrozenModel](path: str | Path, noun: type[ModelT]) -> ModelT:
     """Read a file of the kind that the class `noun` describes.
 
     Raises:
@@ -128,7 +128,7 @@ def read(path: str | Path, noun: type[ModelT]) -> ModelT:
     return validate(Path(path), data, line_numbers, noun)
 
 
-def read_plain(path: str | Path, model: type[ModelT]) -> ModelT:
+def read_plain[ModelT: FrozenModel](path: str | Path, model: type[ModelT]) -> ModelT:
     """Read a file that has no `kind` key, such as `coe.yaml`."""
     data, line_numbers = load_keys(path)
     return validate(Path(path), data, line_numbers, model)
@@ -174,7 +174,7 @@ def read_prices(path: str | Path) -> Prices:
     raise wrong_kind_error(path, kind, "prices or fleet")
 
 
-def validated(where: str, data: Mapping[str, Any], model: type[ModelT]) -> ModelT:
+def validated[ModelT: FrozenModel](where: str, data: Mapping[str, Any], model: type[ModelT]) -> ModelT:
     """Build a model from values that were read elsewhere. Errors name `where` as their location."""
     return validate(Path(where), dict(data), {}, model)
 

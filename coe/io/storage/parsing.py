@@ -74,7 +74,7 @@ def parse_value(text: str) -> Any:
     """Parse a value as it would be written in a YAML file, or raise `InvalidInput`."""
     try:
         return _parse_yaml(Path(), text)[0]
-    except (yaml.YAMLError, RecursionError, ValueError):
+    except yaml.YAMLError, RecursionError, ValueError:
         remedy = "write it as in coe.yaml, such as [T4, L4], and quote the whole argument"
         raise InvalidInput(Problem("", "is not valid YAML", remedy=remedy)) from None
 

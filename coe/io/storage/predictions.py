@@ -129,7 +129,7 @@ def _build_table(header: dict[str, Any], arrays: Arrays) -> PredictionTable:
 def _parse_header(path: str | Path, arrays: Arrays) -> dict[str, Any]:
     try:
         header = json.loads(str(arrays["header"]))
-    except (KeyError, json.JSONDecodeError):
+    except KeyError, json.JSONDecodeError:
         header = None
 
     kind = header.get("kind") if isinstance(header, dict) else None

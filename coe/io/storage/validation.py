@@ -5,7 +5,7 @@ from __future__ import annotations
 import json
 from collections.abc import Iterator
 from pathlib import Path
-from typing import Any, TypeVar, get_args
+from typing import Any, get_args
 
 from pydantic import ValidationError
 from pydantic_core import ErrorDetails
@@ -14,8 +14,6 @@ from coe.errors import ODD_SPACES, InvalidInput, Problem, WrongKind, check_versi
 from coe.io.storage.parsing import SEE_EXAMPLE, KeyPath, LineNumbers, dotted
 from coe.types import FrozenModel
 from coe.types.base import NAME
-
-ModelT = TypeVar("ModelT", bound=FrozenModel)
 
 _KEY_MARKER = "[key]"
 """The last part of a pydantic error's location if the error is about a mapping's key instead of its value."""
@@ -26,7 +24,9 @@ _NAME_RULE = (
 _MAX_VALUE_CHARS = 80
 
 
-def validate(path: Path, data: dict[str, Any], line_numbers: LineNumbers, model: type[ModelT]) -> ModelT:
+def validate[ModelT: FrozenModel](
+    path: Path, data: dict[str, Any], line_numbers: LineNumbers, model: type[ModelT]
+) -> ModelT:
     """Build a model from a file's data. Validation is strict, so a quoted number is an error.
 
     Raises:

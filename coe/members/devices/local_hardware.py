@@ -151,5 +151,5 @@ def _nvidia_smi(*arguments: str) -> str:
     """Return the output of `nvidia-smi`; empty if it is missing or fails."""
     try:
         return subprocess.run(["nvidia-smi", *arguments], capture_output=True, text=True, timeout=10, check=True).stdout
-    except (OSError, subprocess.SubprocessError):
+    except OSError, subprocess.SubprocessError:
         return ""

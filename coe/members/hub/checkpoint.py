@@ -121,7 +121,7 @@ def read_tokenizer(source: Source, config: Any) -> Any:
     folder = _folder_with("tokenizer", source)
     try:
         found = transformers.AutoTokenizer.from_pretrained(folder, **LOCAL)
-    except (OSError, ValueError, TypeError):
+    except OSError, ValueError, TypeError:
         if saved("tokenizer", folder):
             raise
         raise _missing("tokenizer", source) from None

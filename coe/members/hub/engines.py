@@ -87,7 +87,7 @@ def tolerance(dtype: Any) -> float:
 
 def are_equal(found: NDArray[Any], expected: NDArray[Any], within: float = 1e-4) -> bool:
     """True for outputs that differ by rounding alone."""
-    return found.shape == expected.shape and bool(abs(found - expected).max() <= within * max(1, abs(expected).max()))
+    return found.shape == expected.shape and bool(abs(found - expected).max() <= within * abs(expected).max(initial=1))
 
 
 def in_torch(network: Any, *, compiled: bool = False) -> Engine:
@@ -237,7 +237,7 @@ def _race(
             run = _of_graph(name, graph, member).run
             if all(are_equal(run(inputs), outputs, within) for inputs, outputs in zip(probes, expected, strict=True)):
                 runs[name] = run
-        except (OSError, Unavailable):
+        except OSError, Unavailable:
             raise
         except Exception as error:  # an operation that the exporter or the engine lacks
             failure = in_a_line(error)

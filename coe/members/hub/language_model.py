@@ -373,7 +373,7 @@ class LanguageModel(Texts):
 
         # A decoder continues from the last column.
         shifts = [-len(row["input_ids"]) for row in rows]
-        return {name: np.stack(list(map(np.roll, array, shifts))) for name, array in inputs.items()}
+        return {name: np.stack(list(map(np.roll, array, shifts, strict=True))) for name, array in inputs.items()}
 
     def _tensors(self, rows: Sequence[TokenRow], network: ReplyNetwork) -> dict[str, Any]:
         return {name: torch.from_numpy(array).to(network.model.device) for name, array in self._padded(rows).items()}

@@ -205,7 +205,7 @@ def _with_labels(
     member: Member, default: _Candidate, candidates: Sequence[_Candidate], sample: ImageSample, *, is_configured: bool
 ) -> InferredOptions:
     # If the default is worse than a constant answer, beating it proves nothing.
-    majority = np.bincount(sample.images.y).max()
+    majority = int(np.bincount(sample.images.y).max())
     better = [candidate for candidate in candidates if candidate.correct > max(default.correct, majority)]
     if not better:
         return InferredOptions(_changed_options(default))

@@ -90,7 +90,7 @@ def _queued_s() -> float | None:
     """Seconds for which this thread has been ready to run without a CPU; None where the system does not say."""
     try:
         _, queued_ns, time_slices = map(int, SCHEDSTAT.read_bytes().split())
-    except (OSError, ValueError):
+    except OSError, ValueError:
         return None
     return queued_ns / 1e9 if time_slices else None
 

@@ -27,7 +27,7 @@ def timing_sample(x: NDArray[Any], labels: IntArray, prevalence: Mapping[int, fl
     weights = np.ones(len(x))
     if prevalence:
         others = ~np.isin(labels, list(prevalence))
-        weights[others] = max(0.0, 1 - sum(prevalence.values())) / max(1, others.sum())
+        weights[others] = max(0.0, 1 - sum(prevalence.values())) / max(1, int(others.sum()))
         for label, share in prevalence.items():
             weights[labels == label] = share / max(1, (labels == label).sum())
     order = np.lexsort((_hashes(x), labels, lengths(x)))

@@ -125,7 +125,8 @@ class Encoder:
         if self._table is not None:
             return np.asarray(self._table[ids])
         inputs = {"input_ids": ids, "attention_mask": np.ones_like(ids), "token_type_ids": np.zeros_like(ids)}
-        return np.atleast_2d(self._session.run(None, {name: inputs[name][None] for name in self._inputs})[0][0])
+        outputs = self._session.run(None, {name: inputs[name][None] for name in self._inputs})
+        return np.array(outputs[0][0], copy=None, ndmin=2)
 
 
 class Head:

@@ -68,7 +68,7 @@ def read_nodes(graph: Path) -> dict[str, Node]:
         with graph.open("rb") as file:
             content = mmap.mmap(file.fileno(), 0, access=mmap.ACCESS_READ)
         model = _Model.FromString(memoryview(content))
-    except (OSError, ValueError, DecodeError):  # ONNX Runtime also has a format of its own
+    except OSError, ValueError, DecodeError:  # ONNX Runtime also has a format of its own
         return {}
 
     nodes = {}

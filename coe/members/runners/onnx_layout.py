@@ -32,7 +32,7 @@ def layout_for(declared: Sequence[Any], pool: Pool) -> Layout | None:
     else:
         layouts += [((*shape, 1), lambda x: x[..., None]), ((1, *shape), lambda x: x[:, None])]
     for own, layout in layouts:
-        if len(own) == len(declared) and all(map(agrees, declared, own)):
+        if len(own) == len(declared) and all(map(agrees, declared, own, strict=True)):
             return layout
     return None
 

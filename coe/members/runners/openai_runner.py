@@ -315,7 +315,7 @@ class OpenAIRunner(Runner):
             return NOTHING_BILLED, 0
         try:
             return TokenUsage.from_openai(data["usage"]), 0
-        except (KeyError, TypeError, AttributeError, ValueError):
+        except KeyError, TypeError, AttributeError, ValueError:
             return NOTHING_BILLED, 1
 
     def close(self) -> None:

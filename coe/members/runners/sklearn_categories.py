@@ -30,7 +30,7 @@ class Encoded:
             return values
         try:
             return values.astype(np.float64 if self.dtype.kind in "iub" else self.dtype)
-        except (TypeError, ValueError):  # the model says what is wrong with it
+        except TypeError, ValueError:  # the model says what is wrong with it
             return values
 
     def _one(self, cell: Any) -> Any:

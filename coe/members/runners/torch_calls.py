@@ -62,7 +62,7 @@ def batch_logits(module: Callable[..., Any], inputs: Any, items: int) -> Any:
 
     try:
         logits = logits_of(module, inputs)
-    except (IndexError, ValueError, RuntimeError):  # a later operation misses the axis
+    except IndexError, ValueError, RuntimeError:  # a later operation misses the axis
         if all(tensor.shape[:1] == (1,) for tensor in tree_leaves(inputs)):
             with suppress(Exception):  # the first error is the one to report
                 return logits_of(module, map_tensors(lambda tensor: torch.cat([tensor, tensor]), inputs))[:1]

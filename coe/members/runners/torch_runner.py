@@ -16,7 +16,7 @@ from collections.abc import Callable, Mapping, Sequence
 from contextlib import closing
 from functools import partial
 from pathlib import Path
-from typing import Any, TypeVar
+from typing import Any
 
 import numpy as np
 
@@ -65,7 +65,6 @@ except ImportError as error:
 
 log = logging.getLogger("coe.member")
 
-T = TypeVar("T")
 
 GIB = 2**30
 SLOW_BATCH_S = 0.1
@@ -265,7 +264,7 @@ class TorchRunner(Runner):
             return GpuFitness(verdict="not checked", reason=f"on this machine, {fitness.reason}")
         return judge(retarget=True)
 
-    def _with_repair(self, run: Callable[[], T]) -> T:
+    def _with_repair[T](self, run: Callable[[], T]) -> T:
         """Call a function that builds an input and runs the module. If that mixes devices, repair it and try again."""
         try:
             return run()

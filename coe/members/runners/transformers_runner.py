@@ -197,7 +197,7 @@ class TransformersRunner(Runner):
             found, expected = task.compare(items)
         apart, engine = np.abs(found - expected), NAMES[task.engine.name]
         if not apart.max() <= TOLERANCE[self.variant.precision]:
-            row, output = np.unravel_index(apart.argmax(), apart.shape)
+            row, output = map(int, np.unravel_index(apart.argmax(), apart.shape))
             item = f"the item '{names[row]}'" if names else "a synthetic item"
             told = (
                 f"{found[row, output]:.4f} for '{task.classes.in_order[output]}' instead of {expected[row, output]:.4f}"

@@ -30,7 +30,7 @@ def free_share(cards: str) -> float | None:
     try:
         lines = subprocess.run(query, capture_output=True, text=True, check=True, timeout=30).stdout.splitlines()
         return min(float(free) / float(total) for free, total in (line.split(",") for line in lines))
-    except (OSError, subprocess.SubprocessError, ValueError):  # cards that share the machine's memory say [N/A]
+    except OSError, subprocess.SubprocessError, ValueError:  # cards that share the machine's memory say [N/A]
         return None
 
 

@@ -13,7 +13,7 @@ import sys
 import time
 from collections.abc import Callable, Iterable, Iterator
 from contextlib import suppress
-from typing import IO, TypeVar
+from typing import IO
 
 import psutil
 
@@ -23,8 +23,6 @@ KILLED_S = 30.0
 """Seconds that killed processes may take to go; a card's driver can keep them."""
 SEARCH_EVERY_S = 5.0
 """Seconds between searches for new processes of a running server."""
-
-T = TypeVar("T")
 
 
 class ProcessTree:
@@ -95,7 +93,7 @@ def _holds_memory(process: psutil.Process) -> bool:
     return bool(process.is_running() and (process.status() != psutil.STATUS_ZOMBIE or process.num_threads() > 1))
 
 
-def _each(processes: Iterable[psutil.Process], read: Callable[[psutil.Process], T]) -> Iterator[T]:
+def _each[T](processes: Iterable[psutil.Process], read: Callable[[psutil.Process], T]) -> Iterator[T]:
     """The results for those that are still there."""
     for process in processes:
         with suppress(psutil.Error):

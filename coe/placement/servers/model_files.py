@@ -67,7 +67,7 @@ def _fetched(name: str, revision: str | None, where: str) -> Path | None:
     except errors.GatedRepoError:
         rule = "has a license that must be accepted first"
         remedy = f"accept it at {constants.ENDPOINT}/{name}, and set HF_TOKEN here and on the nodes"
-    except (errors.RepositoryNotFoundError, errors.RevisionNotFoundError, errors.HFValidationError):
+    except errors.RepositoryNotFoundError, errors.RevisionNotFoundError, errors.HFValidationError:
         rule, remedy = (
             "is neither a folder nor a model on the Hugging Face Hub",
             "check the name, or set HF_TOKEN for a private model",

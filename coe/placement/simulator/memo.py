@@ -6,12 +6,9 @@ No price is among that, so the searches for a budget, a baseline, a month and a 
 from __future__ import annotations
 
 from collections.abc import Callable, Mapping
-from typing import Generic, TypeVar
-
-T = TypeVar("T")
 
 
-class Memo(Generic[T]):
+class Memo[T]:
     """Results by a key that the caller derives from all arguments. Two threads may compute the same one."""
 
     def __init__(self, max_results: int) -> None:

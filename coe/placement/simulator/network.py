@@ -239,7 +239,7 @@ def _batching_work(placements: Sequence[Placement], table: PredictionTable) -> F
     if not curves or table.sizes is None:
         return np.ones(len(table))
 
-    work: FloatArray = np.max([curve.at_each(table.sizes.lengths) for curve in curves], axis=0)
+    work: FloatArray = np.stack([curve.at_each(table.sizes.lengths) for curve in curves]).max(axis=0)
     return work
 
 

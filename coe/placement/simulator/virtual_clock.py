@@ -8,11 +8,9 @@ from __future__ import annotations
 import asyncio
 import selectors
 from collections.abc import Callable, Coroutine
-from typing import Any, TypeVar
+from typing import Any
 
 from coe.utils.event_loop import outside_event_loop
-
-T = TypeVar("T")
 
 
 class VirtualLoop(asyncio.SelectorEventLoop):
@@ -47,7 +45,7 @@ class _Jump(selectors.SelectSelector):
 
 
 @outside_event_loop
-def run_virtually(work: Coroutine[Any, Any, T]) -> T:
+def run_virtually[T](work: Coroutine[Any, Any, T]) -> T:
     """The result of `work`, run on a loop of its own from virtual second 0."""
     with asyncio.Runner(loop_factory=VirtualLoop) as runner:
         return runner.run(work)

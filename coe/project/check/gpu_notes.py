@@ -178,7 +178,7 @@ def float16_notes(
         float32_usd = monthly(plan).usd
         scale = float32_usd / estimated_usd if estimated_usd else 0.0
         float16_usd = scale * usd_per_month(same_cascade, "float16")
-    except (Infeasible, InvalidInput):
+    except Infeasible, InvalidInput:
         return
 
     # The reference model gains from float16 too, and may then beat the cascade.

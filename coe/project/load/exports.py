@@ -108,7 +108,7 @@ def read_series(path: Path, settings: LoadSettings) -> list[Series]:
 
     try:
         series = _read_json(path, document, zone)
-    except (KeyError, TypeError, ValueError, AttributeError, IndexError):
+    except KeyError, TypeError, ValueError, AttributeError, IndexError:
         raise InvalidInput(Problem(str(path), f"must be {_FORMATS}")) from None
 
     # The counters of one metric's processes or status codes add up to its total.

@@ -32,7 +32,7 @@ def _check_unit(unit: str) -> str:
 def _check_timezone(name: str) -> str:
     try:
         ZoneInfo(name)
-    except (ZoneInfoNotFoundError, ValueError, OSError):
+    except ZoneInfoNotFoundError, ValueError, OSError:
         raise ValueError("must be a time zone such as Europe/Berlin or UTC") from None
     return name
 

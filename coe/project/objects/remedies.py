@@ -23,7 +23,7 @@ def saving(name: str, model: ModelObject, folder: Path) -> Iterator[None]:
     """Convert an error while a model is written into `InvalidInput` with the entry to pass instead."""
     try:
         yield
-    except (CoeError, OSError):
+    except CoeError, OSError:
         raise
     except Exception as error:
         part = _unsavable_part(model) if isinstance(model, TorchModule) else ""

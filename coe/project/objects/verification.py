@@ -81,7 +81,7 @@ def naming_model(name: str, rule: str) -> Iterator[None]:
     """Convert an error of a user's model into `InvalidInput` that names the model."""
     try:
         yield
-    except (CoeError, OSError):
+    except CoeError, OSError:
         raise
     except Exception as error:
         raise InvalidInput(Problem(model_location(name), rule, f"{type(error).__name__}: {error}"[:300])) from error

@@ -8,7 +8,7 @@ from __future__ import annotations
 
 import dataclasses
 from collections.abc import Callable, Iterable
-from typing import Any, TypeVar
+from typing import Any
 
 from pydantic import TypeAdapter
 
@@ -22,10 +22,8 @@ from coe.project.stages.stored_simulations import reusing_simulations
 from coe.types import Cascade
 from coe.types.notes import Note, dump_notes, load_notes
 
-T = TypeVar("T")
 
-
-def stored_advice(
+def stored_advice[T](
     project: ProjectFolder, name: str, kind: Any, request: PlanRequest, compute: Callable[[], T], *inputs: object
 ) -> T:
     """Return `ProjectCache.get_result` for a function of a request and of other inputs."""
@@ -47,7 +45,7 @@ def stored_notes(
     return load_notes(stored)
 
 
-def unless_known_infeasible(cache: ProjectCache, name: str, request: PlanRequest, compute: Callable[[], T]) -> T:
+def unless_known_infeasible[T](cache: ProjectCache, name: str, request: PlanRequest, compute: Callable[[], T]) -> T:
     """Return the result of a search for a request. If it is infeasible, store the reason for the next attempt.
 
     Raises:

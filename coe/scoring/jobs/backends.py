@@ -287,7 +287,7 @@ class Backends:
         try:
             with connected(address):
                 return {offer.node_type: len(nodes_of(offer, offers)) for offer in offers}
-        except (Unavailable, ConnectionError):
+        except Unavailable, ConnectionError:
             self.notify(f"No Ray cluster answers at {address}, so the estimate includes the start of all nodes.")
             return {}
 

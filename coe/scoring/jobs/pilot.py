@@ -7,7 +7,7 @@ from collections.abc import Callable, Mapping, Sequence
 from contextlib import AbstractContextManager
 from dataclasses import dataclass
 from functools import partial
-from typing import Any, TypeVar
+from typing import Any
 
 import numpy as np
 from numpy.typing import NDArray
@@ -32,8 +32,6 @@ from coe.scoring.source import rows_of
 from coe.scoring.store import OutputView, Scores
 from coe.scoring.workers import LocalLoader, Scorer
 from coe.types import IntArray, Member
-
-T = TypeVar("T")
 
 MIN_ROWS = 1000
 """The smallest table for which a cascade is tried. In a smaller one, the samples would be most of the rows."""
@@ -313,7 +311,7 @@ def _training_size(project: ScoringProject) -> int:
     return int(min(MAX_TRAINING_ROWS, source.rows / 5, 20 * math.sqrt(source.rows), rows_in_memory))
 
 
-def _time(function: Callable[[], T]) -> tuple[T, float]:
+def _time[T](function: Callable[[], T]) -> tuple[T, float]:
     """Call a function, and return its result and the seconds that it would take on an idle machine."""
     results: list[T] = []
     seconds = time_call(lambda: results.append(function())).total_s

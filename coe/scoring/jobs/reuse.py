@@ -270,7 +270,7 @@ class TierShelf:
                 text = (self._folder / RECORD).read_text(encoding="utf-8")
                 kept = KeptTier.model_validate_json(text.replace(_FOLDER_PLACEHOLDER, self._job_prefix))
                 _copy_students(kept, self._folder, self._job_folder)
-            except (FileNotFoundError, UnicodeError, ValidationError):
+            except FileNotFoundError, UnicodeError, ValidationError:
                 return None
         return kept
 

@@ -258,7 +258,7 @@ def _read_module(path: Path, source: str) -> tuple[set[str], set[str]]:
     """Dotted names of all that a module may import, as seen from the project's folder, and its texts; none where it is broken."""
     try:
         tree = ast.parse(source)
-    except (SyntaxError, ValueError):
+    except SyntaxError, ValueError:
         return set(), set()
     imported, texts = set(), set()
     for node in ast.walk(tree):

@@ -7,7 +7,7 @@ import threading
 import uuid
 from collections.abc import Callable, Coroutine, Iterator, Mapping, Sequence
 from contextlib import ExitStack, contextmanager, nullcontext
-from typing import Any, Literal, TypeVar
+from typing import Any, Literal
 
 import ray
 from ray import serve
@@ -29,8 +29,6 @@ from coe.types.hardware import ServerScaling
 TIMEOUT_S = 300.0
 """The time limit of a call, which may have to start an application that has scaled to zero."""
 
-Result = TypeVar("Result")
-
 
 def has_cluster() -> bool:
     """Return whether this process is connected to Ray, or knows of a cluster to join."""
@@ -43,7 +41,7 @@ def running_settings(member: Member) -> ReplicaSettings | None:
     try:
         with quiet(), nullcontext() if ray.is_initialized() else connected(str(default_address())):
             application = serve_details().get("applications", {}).get(target.application, {})
-    except (CoeError, RayError, ConnectionError):  # a log and stated timings need no cluster
+    except CoeError, RayError, ConnectionError:  # a log and stated timings need no cluster
         return None
 
     deployments = application.get("deployments", {})
@@ -182,7 +180,7 @@ class _BlockingClient:
         self._thread.join()
         self._loop.close()
 
-    def _run(self, coroutine: Coroutine[Any, Any, Result]) -> Result:
+    def _run[Result](self, coroutine: Coroutine[Any, Any, Result]) -> Result:
         future = asyncio.run_coroutine_threadsafe(coroutine, self._loop)
         try:
             return future.result()

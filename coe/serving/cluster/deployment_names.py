@@ -8,14 +8,11 @@ one cascade's name to another.
 from __future__ import annotations
 
 from collections.abc import Mapping
-from typing import TypeVar
 
 from coe.errors import InvalidInput, Problem
 
 SEPARATOR = "~"
 """Ends a prefix. No project, model or instance type has it in its name."""
-
-Entry = TypeVar("Entry")
 
 
 def prefix_of(deployment: str) -> str:
@@ -37,7 +34,7 @@ def name_conflict(deployment: str) -> InvalidInput:
     return InvalidInput(Problem("application", f"has another deployment named {deployment}", remedy=remedy))
 
 
-def with_prefix(prefix: str, entries: Mapping[str, Entry]) -> dict[str, Entry]:
+def with_prefix[Entry](prefix: str, entries: Mapping[str, Entry]) -> dict[str, Entry]:
     """Return the entries of the deployments that have a prefix, by their planned names.
 
     The user's own deployments count toward the cascade without a prefix.

@@ -25,7 +25,7 @@ from coe.types.servers import AnyPlan, ServerPlan
 class ClusterSetup:
     """Versions, images and places. None leaves a field to Ray's defaults.
 
-    ray_version: of the nodes, ``2.60.0``.      python: as in the tags of Ray's images, ``py311``.
+    ray_version: of the nodes, ``2.60.0``.      python: as in the tags of Ray's images, ``py314``.
     machine_image: AMI or source image of the machines.
     is_traced: True where routers send spans, which needs OpenTelemetry.
     redis: host:port of the Redis in which Ray keeps what its head knows; None: the service ends with the head.

@@ -20,7 +20,7 @@ from collections.abc import Callable, Iterable
 from contextlib import AbstractContextManager, suppress
 from functools import wraps
 from importlib import import_module
-from typing import TYPE_CHECKING, Any, TypeAlias
+from typing import TYPE_CHECKING, Any
 
 from coe.errors import Unavailable
 from coe.serving.cluster.capabilities import forbids_private_apis, private_api_remedy, uses_private_apis
@@ -28,7 +28,7 @@ from coe.serving.cluster.capabilities import forbids_private_apis, private_api_r
 if TYPE_CHECKING:
     from uvicorn.protocols.http.httptools_impl import HttpToolsProtocol as HttpToolsProtocol
 
-BuiltApplication: TypeAlias = Any
+type BuiltApplication = Any
 """The result of `build_app`."""
 
 PRIVATE_NAMES = {

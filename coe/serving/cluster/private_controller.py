@@ -13,7 +13,7 @@ from __future__ import annotations
 import time
 from collections.abc import Callable, Collection, Mapping
 from importlib import import_module
-from typing import Any, NamedTuple, TypeVar
+from typing import Any, NamedTuple
 
 from coe.errors import Unavailable
 from coe.serving.cluster import private_api
@@ -25,8 +25,6 @@ HANDOVER_S = 3.0
 MIGRATION_S = 1800.0
 """The time after which a migration is canceled. Ray Serve gives a compaction as long."""
 
-Result = TypeVar("Result")
-
 
 class LeavingNodes(NamedTuple):
     """The IDs of the nodes that Ray is draining, and of the node that Ray Serve is trying to empty."""
@@ -35,7 +33,7 @@ class LeavingNodes(NamedTuple):
     compacting: str | None = None
 
 
-def _call(function: Callable[[Any], Result]) -> Result:
+def _call[Result](function: Callable[[Any], Result]) -> Result:
     if not uses_private_apis():
         raise Unavailable(f"this needs private APIs of Ray Serve's controller; {private_api_remedy()}")
 

@@ -2,14 +2,12 @@
 
 from __future__ import annotations
 
-from typing import Any, TypeVar, cast
+from typing import Any, cast
 
 from ray import serve
 from ray.serve import Deployment
 
 from coe.serving.cluster import capabilities
-
-Replica = TypeVar("Replica", bound=type)
 
 _constructed: list[Any] = []
 """The replica that Ray Serve has just constructed in this process, until it has built its web application."""
@@ -27,7 +25,7 @@ def retry_after_options(delay_s: float) -> dict[str, Any]:
     return {"backpressure_config": serve.config.BackpressureConfig(status_code=503, retry_after_s=delay_s)}
 
 
-def ingress(replica_class: Replica) -> Replica:
+def ingress[Replica: type](replica_class: Replica) -> Replica:
     """Make a class an ingress whose replicas each build their web application in `__serve_build_asgi_app__`."""
     if capabilities.INGRESS_HOOK.is_available:
         return cast(Replica, serve.ingress()(replica_class))

@@ -127,7 +127,7 @@ def _wait_for_calls(handle: DeploymentHandle, timeout_s: float | None = None) ->
         else:
             for response in [handle.finish_calls.remote() for _ in range(_DRAWS_PER_REPLICA * replicas)]:
                 response.result(timeout_s=timeout_s)
-    except (TimeoutError, ray.exceptions.RayActorError):
+    except TimeoutError, ray.exceptions.RayActorError:
         return False
     except RayServeException:  # Serve rejects the call, as under overload, which says nothing about a hang
         pass
@@ -142,7 +142,7 @@ def _wait_for_replacements(handle: DeploymentHandle) -> None:
 
     try:
         handle.self_check_alerts.remote().result(timeout_s=MAX_STARTUP_S)
-    except (TimeoutError, ray.exceptions.RayActorError):
+    except TimeoutError, ray.exceptions.RayActorError:
         raise Unavailable(f"{handle.deployment_name} hung, and no new replica has started. Run: serve status") from None
 
 

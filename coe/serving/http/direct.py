@@ -51,7 +51,7 @@ class DirectProtocol(ServeProtocol):
         self._last_activity_s = 0.0  # when the direct path last received a head or sent a response
         self._timeout_timer: asyncio.TimerHandle | None = None
 
-    def data_received(self, data: bytes) -> None:
+    def data_received(self, data: bytes) -> None:  # type: ignore[override]  # transports pass only bytes
         CLIENT_IS_GONE.set(self._is_closing)  # uvicorn's tasks inherit it
 
         body_start = 0

@@ -14,7 +14,7 @@ import sys
 from collections.abc import Callable
 from concurrent.futures import ThreadPoolExecutor
 from contextlib import suppress
-from typing import Any, Concatenate, ParamSpec, TypeVar
+from typing import Any, Concatenate
 
 from coe.members.devices.host_memory import release_freed_memory
 
@@ -22,9 +22,6 @@ LARGE_BYTES = 2**20
 """Bytes from which a body is large; smaller ones are parsed at once, in some milliseconds."""
 HUGE_BYTES = 4 * 2**20
 IDLE_S = 5.0
-
-P = ParamSpec("P")
-T = TypeVar("T")
 
 
 class BodyParser:
@@ -38,7 +35,7 @@ class BodyParser:
         self._has_grown = False
         self._idle_timer: asyncio.TimerHandle | None = None
 
-    async def parsed(
+    async def parsed[**P, T](
         self, parse: Callable[Concatenate[bytes, P], T], body: bytes, *args: P.args, **kwargs: P.kwargs
     ) -> T:
         """The result of `parse` for a body; raises the same errors.
@@ -61,11 +58,11 @@ class BodyParser:
         parsed: T = result
         return parsed
 
-    def in_thread(self, parse: Callable[[bytes], T], body: bytes) -> asyncio.Future[T]:
+    def in_thread[T](self, parse: Callable[[bytes], T], body: bytes) -> asyncio.Future[T]:
         """Parse a small body whose images take long. One thread does so, which bounds the memory of their pixels."""
         return asyncio.get_running_loop().run_in_executor(self._image_thread, parse, body)
 
-    def count_tokens_in_thread(self, count: Callable[..., T], *args: Any) -> asyncio.Future[T]:
+    def count_tokens_in_thread[T](self, count: Callable[..., T], *args: Any) -> asyncio.Future[T]:
         """Run a function that tokenizes long texts. One thread does so, which bounds the cores that clients can use."""
         return asyncio.get_running_loop().run_in_executor(self._token_thread, count, *args)
 

@@ -29,7 +29,7 @@ def loads(body: bytes) -> Any:
     reader = _Reader()
     try:
         value = reader.read(_parser.parse(body))
-    except (ValueError, TypeError, LookupError, RuntimeError):  # not JSON, or JSON that only orjson reads correctly
+    except ValueError, TypeError, LookupError, RuntimeError:  # not JSON, or JSON that only orjson reads correctly
         return orjson.loads(body)
     return value if reader.lists == lists else orjson.loads(body)
 
@@ -40,7 +40,7 @@ def finite_floats(value: Any) -> np.ndarray | None:
         return None
     try:
         packed = struct.pack(f"={len(value)}f", *value)
-    except (struct.error, OverflowError):
+    except struct.error, OverflowError:
         return None
     return np.frombuffer(bytearray(packed), np.float32) if math.isfinite(sum(value)) else None
 

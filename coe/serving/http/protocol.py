@@ -358,7 +358,7 @@ def numbers(where: str, value: Any, dtype: str = "float32") -> np.ndarray:
         if dtype == "float32":
             with np.errstate(over="ignore"):
                 return (array if array.dtype.kind == "f" else array.astype(np.float64)).astype(np.float32)
-    except (ValueError, TypeError, OverflowError, RecursionError):
+    except ValueError, TypeError, OverflowError, RecursionError:
         raise refused(where, rule) from None
 
     if (integers := as_integers(array, dtype)) is None:

@@ -4,7 +4,7 @@ from __future__ import annotations
 
 import asyncio
 from collections.abc import Callable, Mapping, Sequence
-from typing import Any, Protocol, TypeVar
+from typing import Any, Protocol
 
 import numpy as np
 from starlette.requests import Request
@@ -22,10 +22,9 @@ JSON = "content-type: application/json\r\n"
 
 Reply = tuple[int, str, bytes]
 """Status, lines of headers, and body."""
-Q = TypeVar("Q")
 
 
-class Form(Protocol[Q]):
+class Form[Q](Protocol):
     """A protocol with the options in the head of a request. It serves any number of bodies."""
 
     @property
@@ -60,7 +59,7 @@ Forms = Callable[[str, Request], Form[Any] | None]
 """A function from a path and the head of a request to its form; None for other paths. It raises `InvalidInput`."""
 
 
-async def answered(
+async def answered[Q](
     request: Request,
     service: Service,
     form_of: Callable[[Request], Form[Q]],
@@ -90,7 +89,7 @@ async def answered(
     return Response(body, status, dict(line.split(": ", 1) for line in lines.splitlines()))
 
 
-async def _parse_body(form: Form[Q], body: bytes, service: Service) -> Q:
+async def _parse_body[Q](form: Form[Q], body: bytes, service: Service) -> Q:
     if len(body) <= LARGE_BYTES and form.has_many_images(body):
         return await service.parser.in_thread(form.read, body)
 

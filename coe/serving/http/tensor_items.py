@@ -64,7 +64,7 @@ def _as_array(where: str, value: Any) -> np.ndarray:
     rule = "must be nested lists of numbers with equal lengths"
     try:
         array = np.asarray(value)
-    except (ValueError, TypeError, OverflowError, RuntimeError):
+    except ValueError, TypeError, OverflowError, RuntimeError:
         raise refused(where, rule) from None
 
     if array.dtype.kind not in "iufb":

@@ -83,7 +83,7 @@ def test_the_answer_is_dollars_per_month() -> None:
     assert check.month.single_usd == pytest.approx(hours * alone)
     assert check.month.usd == pytest.approx(hours * (cheap + 0.02 * alone))  # one answer in fifty is checked
 
-    # The cost is $2.555, which rounds either way: `sum` is more exact since Python 3.12.
+    # The cost is $2.555, which rounds either way.
     single_usd = check.month.single_usd
     assert check.sentence == f"$2.27 a month saved (89%): $0.28 instead of ${single_usd:.2f} for gpt-4o alone."
 

@@ -113,7 +113,7 @@ def test_dates_that_were_parsed_for_training_are_known(tmp_path: Path) -> None:
     "around",
     [
         CalibratedClassifierCV,
-        lambda inner: GridSearchCV(inner, {"logisticregression__C": [1, 2]}, cv=2),
+        lambda inner: GridSearchCV(inner, {"logisticregression__alpha": [1, 2]}, cv=2),
         lambda inner: VotingClassifier([("a", inner), ("b", one_hot(column=1))], voting="soft"),
     ],
 )

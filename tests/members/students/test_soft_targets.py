@@ -77,7 +77,7 @@ def test_synthetic_rows_without_an_answer_are_left_out():
 
 @pytest.mark.filterwarnings("ignore:.*alone")  # A linear model is faster than its student.
 def test_the_estimator_passes_probabilities_to_its_student():
-    reference = LogisticRegression(C=0.01).fit(X, np.where(X[:, 0] > 0, "yes", "no"))
+    reference = LogisticRegression(alpha=100).fit(X, np.where(X[:, 0] > 0, "yes", "no"))
 
     student = coe.CascadeClassifier(reference, max_loss=0.05, random_state=0).fit(X).named_estimators_["student-mlp"]
 

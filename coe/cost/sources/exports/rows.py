@@ -68,7 +68,7 @@ class Row:
         """A value of this row as a number."""
         try:
             number = parse_number(value, self.decimal) if isinstance(value, str) else float(value)
-        except (TypeError, ValueError):
+        except TypeError, ValueError:
             number = math.nan
 
         if not math.isfinite(number):
@@ -110,7 +110,7 @@ class Row:
             elif value and isinstance(value[0], dict):
                 value = [(record["key"], record.get("value")) for record in self.records(name)]
             return [(str(key), str(text)) for key, text in value]
-        except (KeyError, TypeError, ValueError):
+        except KeyError, TypeError, ValueError:
             raise self.refusal(name, "must be key-value pairs", value) from None
 
     def refusal(self, name: str, rule: str, value: Any) -> InvalidInput:

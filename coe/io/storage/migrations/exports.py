@@ -21,5 +21,5 @@ def chooses_retention(content: bytes) -> bool | None:
         keys = yaml.safe_load(content)
         ledger = (keys.get("service") or {}).get("ledger") or {}
         return bool(keys.get("defaults") == 2 or ledger.get("history_rows") or "history_days" in ledger)
-    except (yaml.YAMLError, AttributeError, ValueError, RecursionError):
+    except yaml.YAMLError, AttributeError, ValueError, RecursionError:
         return None

@@ -13,7 +13,7 @@ def complete_history(history: dict[str, Any], _where: str) -> dict[str, Any]:
     """Fill in the times that a merge needs, and make the pin apply in every clone."""
     try:
         times_s = _times_s(history)
-    except (KeyError, TypeError):
+    except KeyError, TypeError:
         return history  # it is damaged, which validation reports
 
     return {key: value for key, value in history.items() if key != "obeys_pin"} | times_s

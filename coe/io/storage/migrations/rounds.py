@@ -16,7 +16,7 @@ def rounds_in_history(path: Path) -> dict[str, Any] | None:
             tested_until_s = float(stored["tested_until_s"])
             released_until_s = float(stored["released_until_s"])
             failed_rounds = int(stored["failed_rounds"])
-    except (OSError, ValueError, KeyError, EOFError, RuntimeError, zipfile.BadZipFile):
+    except OSError, ValueError, KeyError, EOFError, RuntimeError, zipfile.BadZipFile:
         return None
 
     period = {"since_s": released_until_s, "until_s": tested_until_s}

@@ -3,12 +3,12 @@
 from __future__ import annotations
 
 from collections.abc import Mapping
-from typing import Any, TypeVar
-
-Deployment = TypeVar("Deployment")
+from typing import Any
 
 
-def application_policy(contexts: Mapping[Deployment, Any]) -> tuple[dict[Deployment, float], dict[Deployment, Any]]:
+def application_policy[Deployment](
+    contexts: Mapping[Deployment, Any],
+) -> tuple[dict[Deployment, float], dict[Deployment, Any]]:
     """Leave each deployment's number of replicas to its own autoscaling policy.
 
     Files of 0.4.0 and earlier name a policy for the whole application, which Ray Serve then calls instead of those.

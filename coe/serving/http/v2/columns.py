@@ -97,5 +97,5 @@ def _values(where: str, tensor: dict[str, Any], part: bytes | None, rows: int) -
         return cells
     try:
         return [parsed_json(cell) for cell in cells]
-    except (InvalidInput, TypeError):
+    except InvalidInput, TypeError:
         raise InvalidInput(Problem(f"{where}.data", f"must contain JSON strings, as declared by {ENCODED}")) from None
