@@ -141,10 +141,12 @@ class PlacementPicker:
             weights = dict.fromkeys(candidates, 1.0)
 
         # Every candidate earns its weight as credit. The one with the most credit is picked and pays for the round.
+        total = 0.0  # `sum` would round differently than the simulator's compiled engine, and break ties otherwise
         for index, weight in weights.items():
             self._credit[index] += weight
+            total += weight
         picked = max(candidates, key=self._credit.__getitem__)
-        self._credit[picked] -= sum(weights.values())
+        self._credit[picked] -= total
         return picked
 
     def retry_in_s(self, now_s: float) -> float | None:

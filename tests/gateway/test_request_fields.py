@@ -102,6 +102,7 @@ OBJECTS = {
         (*anthropic.SAME, *anthropic.TRANSLATED, *anthropic.LEFT_OUT, "betas", "user_profile_id", "workspace_id"),
         (
             *("container", "thread", "compaction", "mcp_servers", "diagnostics"),  # state at the provider
+            *("resumption", "server_timeout_minutes"),  # long work at the provider
             *("inference_geo", "billing_policy", "fallbacks", "fallback_credit_token"),  # who answers, and who pays
         ),
     ),
