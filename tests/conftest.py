@@ -30,6 +30,9 @@ GOLDEN = Path(__file__).parent / "golden"
 # `-n 2` keeps every core busy, and the arrays are small: more threads would only wait for each other. Read when numpy is loaded.
 os.environ.setdefault("OMP_NUM_THREADS", "1")
 
+# Mirrors of the hub advise a timeout of years, which overflows in httpcore2 2.19.
+os.environ["HF_HUB_ETAG_TIMEOUT"] = str(min(int(os.environ.get("HF_HUB_ETAG_TIMEOUT", "10")), 600))
+
 # Prices that somebody has fetched on this machine belong to no test.
 os.environ["XDG_DATA_HOME"] = str(Path(__file__).parent / "golden")
 

@@ -34,7 +34,7 @@ def downloaded(model: str) -> str:
     try:
         HfApi().model_info(model, revision=commit, timeout=10)
         snapshot_download(model, revision=commit, allow_patterns=FILES)
-    except RepositoryNotFoundError, RevisionNotFoundError, TypeError, ValueError:
+    except RepositoryNotFoundError, RevisionNotFoundError, TypeError, ValueError, OverflowError:
         raise  # the model is gone, or the test is wrong
     except Exception as error:  # of the library's HTTP client, too
         pytest.skip(f"the Hugging Face hub cannot be reached: {str(error).splitlines()[0]}")
