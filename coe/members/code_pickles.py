@@ -59,8 +59,6 @@ _LIBRARIES = (
     "peft",
 )
 """Packages that count as installed in any folder, as after `pip install --target`. Their code cannot be pickled."""
-_MARSHAL_VERSION = 2
-"""The last version whose output does not depend on reference counts."""
 _TRACKING_ID = -2
 """The position of the class ID among the arguments of cloudpickle's constructors, which its stored files fix."""
 _HEADER_START = re.compile(rb'\{"kind": "saved_model", ')
@@ -264,7 +262,10 @@ def _reduce_code(code: CodeType) -> tuple[Any, ...]:
     source = function_source(code)
     if source is not None:
         return load_source, (source.text, source.depth, code.co_freevars)
-    return load_code, (PYTHON, marshal.dumps(_without_folders(code), _MARSHAL_VERSION), code.co_qualname)
+
+    # The output of `marshal` depends on reference counts, which are always the same in a new copy.
+    duplicate = marshal.loads(marshal.dumps(_without_folders(code)))
+    return load_code, (PYTHON, marshal.dumps(duplicate), code.co_qualname)
 
 
 @contextmanager

@@ -333,6 +333,16 @@ def test_code_from_a_file_is_saved_without_bytecode(tmp_path, monkeypatch, sourc
     assert b"load_code" not in code_pickles.dumps(model)
 
 
+def test_bytecode_with_a_slice_is_saved_alike_whoever_holds_its_constants():
+    model = eval("lambda x: x[1:] + [2.5, 'some text']")
+    content = code_pickles.dumps(model)
+
+    held = [*model.__code__.co_consts, model.__code__.co_names, model.__code__.co_linetable]
+
+    assert code_pickles.dumps(model) == content, held
+    assert pickle.loads(content)([0, 1]) == [1, 2.5, "some text"]
+
+
 def test_a_class_is_saved_alike_before_and_after_its_annotations_are_read(tmp_path):
     model = run_script(tmp_path / "script.py", "class model:\n    factor: int = 9\n")
     content = code_pickles.dumps(model)
