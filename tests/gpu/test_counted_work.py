@@ -13,6 +13,7 @@ from coe.cost import gpu_time
 from coe.cost.accelerators import accelerator
 from coe.members.devices import onnx_work, torch_work
 from coe.types.variants import Variant
+from tests.support import torchscript
 
 pytestmark = [pytest.mark.slow, pytest.mark.filterwarnings("ignore")]
 
@@ -68,7 +69,7 @@ def test_forms_of_a_recurrent_layer(kind, options, tmp_path):
     layer = kind(128, 128, batch_first=True, **options)
     padded = Calling(layer, lambda layer, x: layer(x)[0])
     steps_first = Calling(kind(128, 128, **options), lambda layer, x: layer(x.transpose(0, 1))[0])
-    saved = (torch.jit.trace(padded, X), torch.export.export(padded, (X,)).module())
+    saved = (torchscript.trace(padded, X), torch.export.export(padded, (X,)).module())
 
     works = [*map(in_torch, (padded, Calling(layer, packed), steps_first, *saved)), in_onnx(padded, tmp_path)]
 
@@ -97,9 +98,9 @@ def test_forms_of_a_linear_layer(tmp_path):
 def test_forms_of_a_transformer_layer(tmp_path):
     layer = nn.TransformerEncoderLayer(128, 2, 512, batch_first=True).eval()
     with torch.no_grad():
-        fused = torch.jit.trace(layer, X)
+        fused = torchscript.trace(layer, X)
 
-    works = [*map(in_torch, (layer, fused, torch.jit.script(layer))), in_onnx(nn.Sequential(layer).eval(), tmp_path)]
+    works = [*map(in_torch, (layer, fused, torchscript.script(layer))), in_onnx(nn.Sequential(layer).eval(), tmp_path)]
 
     assert_alike(works)
 

@@ -22,6 +22,7 @@ from tests.gpu.gpu_case import graph, project
 from tests.gpu.networks import MIXING_DEVICES, ORDINARY, build
 from tests.gpu.test_gpu_projects import _quick  # noqa: F401
 from tests.gpu.test_runners_on_a_gpu import IS_REAL, WHOLE, gpu  # noqa: F401
+from tests.support import torchscript
 
 # torch has deprecated the formats in which users' models are saved.
 pytestmark = [pytest.mark.slow, pytest.mark.gpu, pytest.mark.filterwarnings("ignore")]
@@ -35,7 +36,7 @@ def model_of(name, folder, form="module"):
     if form == "module":
         member = Member(name="net", model="tests.gpu.networks:build", options={"name": name})
     elif form == "trace":
-        torch.jit.trace(build(name), example, check_trace=False).save(folder / "net.pt")
+        torchscript.trace(build(name), example, check_trace=False).save(folder / "net.pt")
         member = Member(name="net", weights="net.pt", options={"pickle": True})
     else:
         path = folder / "net.onnx"

@@ -17,6 +17,7 @@ import torch
 import torchmetrics
 import transformers
 from torch import nn
+from torch.jit._script import script
 from torch.nn.utils import parametrizations, prune
 from torch.utils.data import DataLoader, TensorDataset
 
@@ -181,7 +182,7 @@ KINDS = {
     "weight-norm-and-prune": (with_hooks, X),
     "parametrized": (parametrized, X),
     "compiled": (compiled, X),
-    "torchscript": (lambda: torch.jit.script(Tabular()), PAIR),
+    "torchscript": (lambda: script(Tabular()), PAIR),
     "lora": (lora, X),
     "lora-on-bert": (lora_on_bert, TOKENS),
     "prompt-tuning": (prompt_tuning, TOKENS),

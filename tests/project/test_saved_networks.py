@@ -13,6 +13,7 @@ import pytest
 from coe.errors import InvalidInput
 from coe.members.base import make_runner
 from tests.project.saved_case import assert_answers, offline, project
+from tests.support import torchscript
 
 pytest.importorskip("torch", reason="needs torch")
 import onnx
@@ -65,7 +66,7 @@ def test_a_whole_module_with_one_output(way: str, ending: Any) -> None:
         elif way == "export of one row":
             torch.export.save(torch.export.export(net, (rows[:1],)), "m.pt2")
         else:
-            torch.jit.script(net).save("m.pt") if way == "script" else torch.save(net, "m.pt")
+            torchscript.script(net).save("m.pt") if way == "script" else torch.save(net, "m.pt")
     file = "m.pt2" if way.startswith("export") else "m.pt"
     with pytest.raises(InvalidInput, match=f"can run arbitrary code.*: {file}"):
         offline(project(file))

@@ -91,7 +91,9 @@ def whole_module(member: Member, base_dir: Path, device: str) -> Any:
 
             module = move_to_device_pass(torch.export.load(file), device).module()
         elif any(part.endswith("constants.pkl") for part in parts):
-            module = torch.jit.load(file, map_location=device)
+            from torch.jit._serialization import load  # torch 2.16 no longer exports it as `torch.jit.load`
+
+            module = load(file, map_location=device)
         else:
             module = torch.load(file, map_location=device, weights_only=False)
     if not isinstance(module, torch.nn.Module):
