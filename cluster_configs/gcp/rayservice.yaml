@@ -657,7 +657,7 @@ spec:
         spec:
           containers:
           - name: ray-head
-            image: coe-digits:8f01d98b2e8c
+            image: coe-digits:b96ac694e8c3
             env:
             - name: RAY_SERVE_THROUGHPUT_OPTIMIZED
               value: '1'
