@@ -61,6 +61,9 @@ def function_source(code: CodeType) -> FunctionSource | None:
     """
     with suppress(SyntaxError, ValueError), warnings.catch_warnings(action="ignore"):
         tree = _parse(_file_text(code))
+        if not _candidates(tree, code):
+            code = _before_renaming(tree, code)
+
         for definition in _candidates(tree, code):
             statements, depth = _in_scopes(_without_values(definition), code)
 
@@ -117,6 +120,17 @@ def _candidates(tree: ast.Module, code: CodeType) -> list[_Definition]:
         if isinstance(node, _Definition) and getattr(node, "name", "<lambda>") == code.co_name
     ]
     return sorted(definitions, key=lambda node: abs(node.lineno - code.co_firstlineno))
+
+
+def _before_renaming(tree: ast.Module, code: CodeType) -> CodeType:
+    """Return code with the names from its file, which decorators such as `torch.no_grad` replace for tracebacks."""
+    waiting: list[CodeType] = [compile(tree, code.co_filename, "exec", dont_inherit=True)]
+    while waiting:
+        written = waiting.pop()
+        if written.co_firstlineno == code.co_firstlineno and _behavior(written) == _behavior(code):
+            return written
+        waiting += filter(inspect.iscode, written.co_consts)
+    return code
 
 
 def _without_values(definition: _Definition) -> ast.stmt:

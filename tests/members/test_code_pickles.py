@@ -302,6 +302,16 @@ class Config:
 def model(x: Real, config: Config | None = None) -> Real:
     return (config or Config()).factor * x
 """,
+    "renamed-code": """
+def build(factor):
+    def scale(x):
+        return factor * x
+
+    scale.__code__ = scale.__code__.replace(co_name="renamed", co_qualname="renamed")
+    return scale
+
+model = build(9)
+""",
     "type-parameters": """
 def model[Number](x: Number) -> Number:
     return 9 * x
