@@ -686,7 +686,7 @@ spec:
         spec:
           containers:
           - name: ray-head
-            image: coe-digits:9c893860f89f
+            image: coe-digits:a731bdedfaeb
             env:
             - name: RAY_SERVE_THROUGHPUT_OPTIMIZED
               value: '1'
@@ -779,7 +779,7 @@ spec:
         spec:
           containers:
           - name: ray-worker
-            image: coe-digits:9c893860f89f
+            image: coe-digits:a731bdedfaeb
             env:
             - name: RAY_SERVE_THROUGHPUT_OPTIMIZED
               value: '1'

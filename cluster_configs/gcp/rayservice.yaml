@@ -657,7 +657,7 @@ spec:
         spec:
           containers:
           - name: ray-head
-            image: coe-digits:b96ac694e8c3
+            image: coe-digits:0257a0608781
             env:
             - name: RAY_SERVE_THROUGHPUT_OPTIMIZED
               value: '1'
