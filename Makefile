@@ -1,6 +1,7 @@
 # Each target installs what it needs into `.venv`. CONTRIBUTING.md describes the further targets in .ci/*.mk.
 
-PYTHON ?= python$(shell cat .python-version)
+# Without this version, python3 runs the check that says so.
+PYTHON ?= $(shell command -v python$$(cat .python-version) || echo python3)
 # The number of test processes.
 JOBS ?= 2
 BIN := .venv/bin

@@ -12,7 +12,7 @@ OLDEST_MACOS = (14,)
 OLDEST_GLIBC = (2, 28)
 
 
-def version_of(text: str) -> tuple[int, ...]:
+def version_of(text: str) -> "tuple[int, ...]":  # noqa: UP037  # Python 3.8 cannot evaluate it
     return tuple(int(part) for part in text.split(".") if part.isdigit())
 
 
@@ -21,7 +21,7 @@ def python_problem() -> str:
     if version_of(version)[:2] != PYTHON:
         return (
             f"coe needs Python 3.14, but {sys.executable} is {version}. "
-            "Remove .venv if it exists, and name another Python: make PYTHON=python3.14 ..."
+            "Install python3.14 on the PATH, remove .venv if it exists, and run make again."
         )
 
     if importlib.util.find_spec("ensurepip") is None:
