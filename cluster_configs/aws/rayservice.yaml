@@ -686,7 +686,7 @@ spec:
         spec:
           containers:
           - name: ray-head
-            image: coe-digits:a731bdedfaeb
+            image: coe-digits:65cd1732f668
             env:
             - name: RAY_SERVE_THROUGHPUT_OPTIMIZED
               value: '1'
@@ -779,7 +779,7 @@ spec:
         spec:
           containers:
           - name: ray-worker
-            image: coe-digits:a731bdedfaeb
+            image: coe-digits:65cd1732f668
             env:
             - name: RAY_SERVE_THROUGHPUT_OPTIMIZED
               value: '1'

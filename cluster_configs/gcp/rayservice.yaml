@@ -657,7 +657,7 @@ spec:
         spec:
           containers:
           - name: ray-head
-            image: coe-digits:0257a0608781
+            image: coe-digits:1d69a7d5f286
             env:
             - name: RAY_SERVE_THROUGHPUT_OPTIMIZED
               value: '1'

@@ -141,7 +141,7 @@ class PlacementPicker:
             weights = dict.fromkeys(candidates, 1.0)
 
         # Every candidate earns its weight as credit. The one with the most credit is picked and pays for the round.
-        total = 0.0  # `sum` would round differently than the simulator's compiled engine, and break ties otherwise
+        total = 0.0  # not `sum`, whose rounding would break ties differently from the compiled simulator
         for index, weight in weights.items():
             self._credit[index] += weight
             total += weight

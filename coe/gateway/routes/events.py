@@ -78,7 +78,7 @@ class Shared:
         raise NotImplementedError
 
 
-def event[S: "Shared", **P, R](method: Callable[Concatenate[S, P], R]) -> Callable[Concatenate[S, P], R]:
+def event[S: Shared, **P, R](method: Callable[Concatenate[S, P], R]) -> Callable[Concatenate[S, P], R]:
     """A method that changes a state, and that others are to repeat."""
     name, signature = method.__name__, inspect.signature(method)
 

@@ -91,7 +91,7 @@ def whole_module(member: Member, base_dir: Path, device: str) -> Any:
 
             module = move_to_device_pass(torch.export.load(file), device).module()
         elif any(part.endswith("constants.pkl") for part in parts):
-            from torch.jit._serialization import load  # torch 2.16 no longer exports it as `torch.jit.load`
+            from torch.jit._serialization import load  # torch has no public loader for TorchScript
 
             module = load(file, map_location=device)
         else:
