@@ -80,7 +80,7 @@ test-mutants: setup .venv/coverage .venv/cosmic-ray
 
 # Only its operators are used, which need few of its dependencies.
 .venv/cosmic-ray: .ci/tests.mk .venv/uv
-	@$(INSTALL) --python $(BIN)/python --no-deps --target $@ cosmic-ray==8.10.0 parso==0.8.8 stevedore==5.10.0
+	@$(INSTALL) --python $(BIN)/python --no-deps --target $@ cosmic-ray==8.10.0 parso==0.8.8 stevedore==5.10.0 toml==0.10.2
 	@touch $@
 
 .venv/coverage: .ci/tests.mk .venv/uv

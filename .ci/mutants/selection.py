@@ -15,6 +15,7 @@ from coverage import Coverage, CoverageData
 def record_coverage(paths: Sequence[Path], data_file: Path) -> None:
     """Run the fast tests, record which of them run each line of some files, and exit with pytest's status."""
     coverage = Coverage(str(data_file), include=list(map(str, paths)), config_file=False)
+    coverage.set_option("run:core", "ctrace")  # the default, sys.monitoring, sees each line only in its first test
     with coverage.collect():
         status = pytest.main(["-m", "not slow"], plugins=[_Contexts(coverage)])
 
