@@ -6,6 +6,7 @@ import gzip
 import itertools
 import json
 from collections.abc import Iterator
+from dataclasses import replace
 from typing import Any
 
 import httpx
@@ -328,6 +329,18 @@ BATCHES = st.integers(1, 4).flatmap(lambda n: st.lists(FINITE, min_size=4 * n, m
 
 def understood(body: bytes, header: str | None = None) -> tensors.Inference:
     return tensors.parsed(body, header, MODEL, (f"fresh-{n}" for n in itertools.count()), MAX_ITEMS)
+
+
+@pytest.mark.parametrize("is_nested", [False, True])
+@pytest.mark.parametrize("shape", [(24, 8), (1, 1000), (2, 100, 100), (1, 3, 224, 224)])
+def test_large_json_tensors_keep_their_shape(shape, is_nested):
+    batch = np.random.default_rng(0).random(shape, dtype=np.float32)
+    data = batch if is_nested else batch.ravel()
+    body = json.dumps({"inputs": [{"name": "input", "datatype": "FP32", "shape": shape, "data": data.tolist()}]})
+
+    request = tensors.parsed(body.encode(), None, replace(MODEL, item_shape=shape[1:]), map(str, itertools.count()), 24)
+
+    assert np.array_equal(list(request.items.values()), batch)
 
 
 @given(BATCHES)

@@ -12,12 +12,14 @@ import simdjson
 
 LONG_BYTES = 1200
 """Mean size of a list from which it is read faster in this way."""
+MAX_SHORT_ITEMS = 64
+"""Lists up to this length keep their integers, since they may be a tensor's shape. NumPy allows 64 dimensions."""
 _parser = simdjson.Parser()
 """It keeps its memory for the next body."""
 
 
 def loads(body: bytes) -> Any:
-    """The value of a JSON text, in which lists that hold only numbers may be float64 arrays of their shape.
+    """The value of a JSON text, in which long lists that hold only numbers may be float64 arrays of their shape.
 
     Raises `orjson.JSONDecodeError` for anything else than JSON.
     """
@@ -70,7 +72,8 @@ class _Reader:
             return {key: self.read(found[key]) for key in found}
         if not isinstance(found, simdjson.Array):
             return found
-        if len(found) and isinstance(found[0], int | float | simdjson.Array):
+        is_nested = len(found) > 0 and isinstance(found[0], simdjson.Array)
+        if is_nested or (len(found) > MAX_SHORT_ITEMS and isinstance(found[0], int | float)):
             return np.frombuffer(found.as_buffer(of_type="d")).reshape(self._shape(found))
         self.lists += 1
         return [self.read(value) for value in found]
