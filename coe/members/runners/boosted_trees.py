@@ -7,7 +7,8 @@
       categories: {city: [Lima, Oslo, Rome]}  # in the order of their codes, where the file lacks their names
 
 Features are found by the names of the data's columns, and where the model has none, by their order. Gaps stay gaps. A category
-that the model has not seen counts as one. It runs on one thread, so that a replica uses no more than its share.
+that the model has not seen counts as one, except in CatBoost. It runs on one thread, so that a replica uses no more than
+its share.
 """
 
 from __future__ import annotations
