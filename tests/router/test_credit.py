@@ -21,6 +21,7 @@ from coe.types import Audits
 from coe.types.cascades import Borderline
 from coe.types.decisions import borderline_key
 from coe.types.records import Answer, Audit, Auditing
+from tests.router.scripted_case import LOST, TWO_TIERS, ScriptedService, sure, unsure
 from tests.support import factories
 from tests.support.core_case import Service
 from tests.support.plan_case import planned
@@ -57,6 +58,44 @@ def test_no_prefix_of_any_traffic_exceeds_the_credit(share, is_full):
     credit = Credit(share)
     answered = np.cumsum([answers_early(credit, full) for full in is_full])
     assert (answered <= share * np.arange(1, len(is_full) + 1) + 1e-9).all()
+
+
+@pytest.mark.parametrize(
+    ("share", "is_full", "expected"),
+    [
+        (0.25, "11111111", "00010001"),
+        (0.75, "11111111", "01110111"),
+        (0.5, "00000011111111", "00000011111101"),
+        (1.0, "101", "101"),
+        (0.0, "111", "000"),
+    ],
+)
+def test_each_whole_credit_buys_one_answer_and_unused_credit_is_saved(share, is_full, expected):
+    credit = Credit(share)
+
+    assert "".join(str(int(answers_early(credit, full == "1"))) for full in is_full) == expected
+
+
+@pytest.mark.parametrize("room", [0, 1, 2, 4])
+def test_borderline_queries_escalate_until_they_have_used_the_last_tiers_room(room):
+    votes = {"small": [unsure(0), (1, 0.75), (1, 0.75), sure(0)], "large": [sure(2)]}
+    service = ScriptedService(with_credit(1.0, TWO_TIERS, bar=0.7), votes)
+    service.core.tiers[-1].has_headroom_after = lambda arriving: arriving < room
+
+    hard, *borderline, easy = [(answer.answer, answer.borderline) for answer in service.ask(0, 1, 2, 3)]
+
+    assert (hard, easy) == ((2, ""), (0, ""))
+    assert borderline == [(2, "escalated") if position < room else (1, "answered") for position in (1, 2)]
+
+
+def test_a_borderline_query_that_falls_back_has_used_no_credit():
+    votes = {"small": [(1, 0.75)], "large": [LOST, sure(2)]}
+    service = ScriptedService(with_credit(0.25, TWO_TIERS, bar=0.7), votes)
+
+    answer, _ = service.ask(0, 1)
+
+    assert (answer.tier, answer.status, answer.borderline) == (0, "fallback", "escalated")
+    assert service.core.credit.balance == 0.5
 
 
 def test_with_room_every_borderline_query_escalates(plan):

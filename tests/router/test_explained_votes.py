@@ -17,7 +17,7 @@ from coe.ledger.writing import write_ledger
 from coe.router.trail import BatchVotes, Step, votes_text
 from coe.serving.http.parsed_items import ParsedItems
 from coe.serving.http.predict_api import Predictions, response_body
-from coe.types import MISSING_VOTE, Cascade, Tier
+from coe.types import ABSTAINED, MISSING_VOTE, Cascade, Tier
 from coe.types.decisions import count_decisions
 from coe.types.records import Answer
 from coe.types.votes import ESCALATED, parse_votes, tier_text
@@ -187,6 +187,27 @@ def test_the_vote_of_a_model_that_is_down_is_lost():
     (tier,) = parse_votes(votes_text([Step(0, batch, row=0, columns=[0, 2], score=1.0)]))
 
     assert [vote.missing for vote in tier.votes] == [None, "lost", "not awaited"]
+
+
+def test_each_kind_of_vote_has_its_own_text_and_carried_votes_have_none():
+    answers = np.array([[1] * 7, [0, 1, ABSTAINED, MISSING_VOTE, MISSING_VOTE, MISSING_VOTE, 1]])
+    probs = np.full((2, 7, 2), 0.5)
+    probs[1, :2] = [[0.75, 0.25], [0.4, 0.6]]
+    failed = np.zeros((2, 6), dtype=bool)
+    failed[1, 3] = True
+    batch = BatchVotes(answers, probs, failed, members=6, late={(1, 4): 0, (0, 5): 1})
+
+    assert votes_text([Step(0, batch, row=1, columns=range(6), score=1.0)]) == "0:75,1:60,-,!,(0),?"
+
+
+@pytest.mark.parametrize(
+    ("tiers", "text"),
+    [([], ""), ([0], "0:90"), ([1], "|0:90"), ([3], "|||0:90"), ([0, 1], "0:90|0:90"), ([0, 2, 3], "0:90||0:90|0:90")],
+)
+def test_a_tier_that_a_query_skipped_keeps_its_place(tiers, text):
+    batch = BatchVotes(np.array([[0]]), np.array([[[0.9, 0.1]]]), np.array([[False]]), members=1, late={})
+
+    assert votes_text([Step(tier, batch, row=0, columns=[0], score=0.9) for tier in tiers]) == text
 
 
 def test_each_side_of_a_live_share_has_its_own_mean_latency():
