@@ -1,6 +1,8 @@
 """The options of a model's deployment that decide where its replicas run, and when they restart."""
 
+from functools import cache
 from pathlib import Path
+from types import SimpleNamespace
 
 import pytest
 import yaml
@@ -9,10 +11,13 @@ from benchmarks.service.disturbances.virtual import with_workload
 from coe.io.storage import files
 from coe.serving import app
 from coe.serving.app import CascadeArgs, build
+from coe.serving.cluster.keeper import KEEPER
 from coe.serving.cluster.nodes import HEAD, AnyNode, Matching
-from coe.types import Plan, Scaling
+from coe.types import Placement, Plan, Scaling
 from coe.types.pool import Column
-from tests.serving.test_hosted import planned
+from tests.serving import test_hosted
+
+planned = cache(test_hosted.planned)
 
 
 def deployments(plan, **args):
@@ -138,3 +143,120 @@ def test_a_changed_model_restarts_its_own_replicas(monkeypatch):
     deployments(plan.model_copy(update={"pool": plan.pool.model_copy(update={"members": members})}))
 
     assert {name.partition("@")[0] for name, read in facts if facts.count((name, read)) == 1} == {"small"}
+
+
+def test_by_default_an_application_is_not_bound_and_has_one_router():
+    args = CascadeArgs(plan=planned())
+
+    router = app.application_on(args, AnyNode())._bound_deployment
+
+    assert (router.func_or_class, args.max_routers, args.router_limit) == (app.Router, 1, 1)
+
+
+@pytest.mark.parametrize(("args", "is_planned"), [({}, False), ({"starts_at_plan": True}, True)])
+def test_autoscaled_models_start_with_the_planned_replicas_only_on_request(args, is_planned):
+    small = deployments(planned(), scaling=Scaling(), **args)["small"]
+
+    assert (small._deployment_config.autoscaling_config.initial_replicas is not None) == is_planned
+
+
+def test_all_names_get_the_prefix_but_the_router_finds_its_models_without_it():
+    router = app.application_on(CascadeArgs(plan=planned()), AnyNode(), prefix="reviews-")._bound_deployment
+
+    names = {name: model._bound_deployment.name for name, model in router.init_args[2].items()}
+    assert names == {placement.deployment: f"reviews-{placement.deployment}" for placement in planned().placements}
+    assert router.name == "reviews-router"
+
+
+@pytest.mark.parametrize(("scaling", "is_on_head"), [(None, False), (Scaling(), True)])
+def test_with_autoscaling_the_keeper_of_packages_keeps_no_worker(scaling, is_on_head):
+    built = deployments(planned(), code={"router": "gcs://_ray_pkg_router.zip"}, scaling=scaling)
+
+    assert (HEAD in built[KEEPER].ray_actor_options.get("resources", {})) == is_on_head
+    assert set(built) == {"router", KEEPER, *planned().cascade.members}
+
+
+def options_of(member, places, plan=None, **args):
+    """Return the actor options of a model's deployment."""
+    router = app.application_on(CascadeArgs(plan=plan or planned(), **args), places)._bound_deployment
+    (model,) = (model for name, model in router.init_args[2].items() if name.startswith(f"{member}@"))
+    return model._bound_deployment.ray_actor_options
+
+
+def nodes_named_by_type(*, includes_head=False, **router_options):
+    return SimpleNamespace(
+        selector=lambda node_type: {"type": node_type},
+        includes_head=lambda _node_type: includes_head,
+        router_options=lambda *_: {"num_cpus": 0, **router_options},
+    )
+
+
+def test_a_replica_requests_its_share_of_a_device_on_its_instance_type():
+    (small,) = (placement for placement in planned().placements if placement.member == "small")
+
+    options = options_of("small", nodes_named_by_type())
+
+    assert options.pop("label_selector") == {"type": small.node_type}
+    assert sorted(options.values()) == [0, small.reserved_share]
+
+
+@pytest.mark.parametrize("scaling", [None, Scaling()])
+@pytest.mark.parametrize("resources", [{}, {HEAD: 0.001}])
+def test_the_client_of_a_hosted_model_follows_only_an_autoscaled_router_to_the_head(scaling, resources):
+    options = options_of("large", nodes_named_by_type(resources=resources), scaling=scaling)
+
+    on_instance_type = {"label_selector": {"type": planned().router.node_type}}
+    place = {"resources": {HEAD: app.HEAD_SHARE}} if scaling and resources else on_instance_type
+    assert options == {"num_cpus": 0, "num_gpus": 0, **place}
+
+
+@pytest.mark.parametrize("fits", [False, True])
+@pytest.mark.parametrize("includes_head", [False, True])
+def test_a_model_stays_on_the_head_only_if_it_fits_there_and_the_head_has_its_type(monkeypatch, fits, includes_head):
+    monkeypatch.setattr(app, "stays_on_head", lambda *_: fits)
+
+    options = options_of("small", nodes_named_by_type(includes_head=includes_head))
+
+    assert (HEAD in options.get("resources", {})) == (fits and includes_head)
+
+
+def test_the_head_has_room_for_hundreds_of_replicas_that_must_run_there():
+    """Ray gives the head one unit of its resource."""
+    options = options_of("large", nodes_named_by_type(resources={HEAD: 0.001}), scaling=Scaling())
+
+    assert 0 < 500 * options["resources"][HEAD] <= 1
+
+
+@pytest.mark.parametrize(
+    ("is_on_cluster", "needed", "memory"), [(True, 2**30, 2**30), (True, 0, None), (False, 2**30, None)]
+)
+def test_a_replica_requests_memory_only_on_a_cluster_and_if_its_need_is_known(
+    monkeypatch, is_on_cluster, needed, memory
+):
+    monkeypatch.setattr(app, "requested_bytes", lambda *_: needed)
+
+    options = options_of("small", Matching(planned(), ()) if is_on_cluster else AnyNode())
+
+    assert options.get("memory") == memory
+
+
+@pytest.mark.parametrize(("batches_on_the_way", "accepted"), [(0, 8), (6, 8), (7, 9)])
+def test_a_replica_across_a_link_also_accepts_the_batches_that_are_on_their_way(
+    monkeypatch, batches_on_the_way, accepted
+):
+    """A router keeps two batches at each replica."""
+    (small,) = (placement for placement in planned().placements if placement.member == "small")
+    monkeypatch.setattr(Plan, "round_trip_s", {small.deployment: 0.99 * batches_on_the_way * small.full_s})
+
+    built = deployments(planned())
+
+    assert built["small"].max_ongoing_requests == accepted
+
+
+def test_a_model_in_a_users_deployment_gets_a_client_that_waits_as_long_as_queries_do(monkeypatch):
+    monkeypatch.setattr(Placement, "calls_deployment", True)
+
+    large = deployments(with_workload(planned(), waits_for_slow_calls=False))["large"]
+
+    assert large.func_or_class is app.DeploymentReplica
+    assert large.init_args[2:] == (test_hosted.PER_CALL, planned().python_path, 2.0)

@@ -9,9 +9,11 @@ import numpy as np
 import pytest
 
 from coe.members.base import RUNNERS, BatchReply
+from coe.members.devices.assignment import Device
+from coe.placement.simulator.virtual_clock import run_virtually
 from coe.serving import member, watchdog
 from coe.serving.cluster.labels import CPU_SHARE_ENV
-from coe.serving.member import HostedReplica, MemberReplica
+from coe.serving.member import HostedReplica, MemberReplica, device_alert
 from coe.serving.self_check_alerts import DEVICE
 from coe.types import Member, Pool
 from tests.support import core_case, factories, hosted_case
@@ -59,10 +61,10 @@ def start(monkeypatch, tmp_path, models):  # noqa: ARG001
     monkeypatch.setenv("CUDA_VISIBLE_DEVICES", "")
     replicas = []
 
-    def start_replica(offer=CPUS, *, restarts_if_hung=False, **changes):
+    def start_replica(offer=CPUS, *, options=None, **changes):
         placement = core_case.placement("m").model_copy(update={"share": 1.0, **changes})
 
-        replica = Replica(pool_of("m", "other"), placement, str(tmp_path), offer, restarts_if_hung=restarts_if_hung)
+        replica = Replica(pool_of("m", "other"), placement, str(tmp_path), offer, **options or {})
         replicas.append(replica)
         return replica
 
@@ -109,7 +111,7 @@ def test_only_the_planned_device_is_timed(start, monkeypatch, tmp_path, place):
     [
         (CPUS, {}, "pipelined", False),
         (GPU, {}, "pipelined", True),
-        (GPU, {}, None, False),
+        (GPU, {}, "inline", False),
         (CPUS, {"shared": ("other",)}, None, True),
     ],
 )
@@ -187,7 +189,7 @@ def test_by_default_a_hung_call_is_logged_once_and_may_still_return(start, model
 
 def test_a_hung_call_fails_the_health_check_and_delays_no_shutdown(start, models, clock, monkeypatch):
     monkeypatch.setattr(member, "CALL_POLL_S", 0.001)
-    replica = start(restarts_if_hung=True)
+    replica = start(options={"restarts_if_hung": True})
 
     async def hang():
         call = asyncio.ensure_future(replica.predict(-BATCH))
@@ -225,3 +227,91 @@ def test_a_call_may_take_a_multiple_of_a_planned_batch_that_exceeds_the_slo(star
 
     (expected_s,) = create.call_args.args
     assert expected_s >= 40
+
+
+@pytest.mark.parametrize(("options", "expected_s"), [({}, 0.008), ({"slo_s": 0.004}, 0.008), ({"slo_s": 5.0}, 5.0)])
+def test_a_call_is_expected_to_take_the_slo_or_a_full_batch(start, monkeypatch, options, expected_s):
+    monkeypatch.setattr(member, "Watchdog", create := mock.Mock(wraps=watchdog.Watchdog))
+
+    start(options=options, batch_size=8, expected_busy_s=0.001)
+
+    assert create.call_args.args == (expected_s,)
+
+
+def test_a_lost_device_is_probed_with_one_item(start, monkeypatch):
+    monkeypatch.setattr(member, "BatchExecutor", create := mock.Mock(wraps=member.BatchExecutor))
+
+    start()
+
+    assert create.call_args.kwargs["probe"].shape == (1, 1)
+
+
+def test_each_hang_is_logged_from_the_first_health_check_on(start, monkeypatch):
+    replica = start()
+    monkeypatch.setattr(member, "log", log := mock.Mock())
+
+    for hang in ("first", "first, still", "", "second"):
+        with mock.patch.object(watchdog.Watchdog, "hang", return_value=hang):
+            asyncio.run(replica.check_health())
+
+    assert [call.args[1] for call in log.warning.call_args_list] == ["first", "second"]
+
+
+def test_a_replica_finishes_the_running_calls_but_not_later_ones(start):
+    replica = start()
+    running = replica._watchdog.running
+
+    async def finish():
+        running.update({1: "call", 2: "call"})
+        finishing = asyncio.ensure_future(replica.finish_calls())
+        states = []
+        for ended in (None, 1, 2):
+            running.pop(ended, None)
+            await asyncio.sleep(0.25)
+            running[3] = "later call"
+            states.append(finishing.done())
+
+        running.clear()
+        return states
+
+    assert run_virtually(finish()) == [False, False, True]
+
+
+def test_a_stopping_replica_closes_its_server(start):
+    replica = start()
+
+    with mock.patch.object(member.ReplicaServer, "close") as close:
+        asyncio.run(MemberReplica.__del__(replica))
+
+    close.assert_awaited_once()
+
+
+@pytest.mark.parametrize(
+    ("planned", "found", "alerts"),
+    [
+        (None, "T4", False),
+        (Device(""), "T4", False),
+        (Device("L4"), "", False),
+        (Device("L4"), "L4", False),
+        (Device("L4"), "T4", True),
+    ],
+)
+def test_only_a_known_gpu_that_differs_from_a_planned_one_raises_an_alert(monkeypatch, planned, found, alerts):
+    monkeypatch.setattr(member, "own_gpu_model", lambda: found)
+
+    assert bool(device_alert(core_case.placement("m"), planned)) == alerts
+
+
+@pytest.mark.usefixtures("models")
+def test_a_hosted_models_reply_has_the_fee_and_the_unpriced_requests_of_each_item(monkeypatch):
+    probs = np.array([[1, 0], [0, 1], [np.nan, np.nan]], dtype=np.float32)
+    tokens = np.array([[1000, 10], [3000, 500], [0, 0]])
+    monkeypatch.setattr(Model, "ask", lambda *_: BatchReply(probs, tokens, unpriced=np.array([0, 0, 2])))
+    replica = HostedReplica(pool_of("m"), core_case.placement("m"), hosted_case.price(), "")
+
+    reply = asyncio.run(replica.predict(BATCH))
+
+    # A million prompt tokens cost $2, and a million completion tokens $8.
+    assert reply.item_fees_usd.tolist() == pytest.approx([0.00208, 0.01, 0.0])
+    assert (reply.fee_usd, reply.busy_s) == (pytest.approx(0.01208), 0)
+    assert (reply.tokens.tolist(), reply.item_unpriced.tolist()) == (tokens.tolist(), [0, 0, 2])
