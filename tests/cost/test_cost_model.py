@@ -6,9 +6,20 @@ import pytest
 
 from coe.cost.capacity import fits
 from coe.cost.machines import offers
-from coe.cost.model import monthly_usd, price_factor, unit_costs, usage_line, usd_per_item
+from coe.cost.model import (
+    monthly_mistakes_usd,
+    monthly_usd,
+    node_lines,
+    price_factor,
+    saved_share,
+    unit_costs,
+    usage_line,
+    usd_per_busy_s,
+    usd_per_item,
+    without_profile,
+)
 from coe.errors import InvalidInput
-from coe.types import Prices, Profiles
+from coe.types import PlannedNodes, Prices, Profiles, RouterPlacement
 from tests.support import factories
 
 SLOW = factories.profile("m", "T4", 0.01)  # batch b takes 0.01 * (2 + b) seconds
@@ -112,3 +123,96 @@ def test_a_smaller_batch_counts_only_where_the_loads_batch_may_not_fit():
 def test_a_month_has_730_hours_of_rent_and_of_mistakes():
     assert monthly_usd(2.0, 5.0, None) == 1460
     assert monthly_usd(2.0, 5.0, 0.001) == pytest.approx(1460 + 730 * 18)
+    assert monthly_mistakes_usd(5.0, None) is None
+    assert monthly_mistakes_usd(5.0, 0.0) == 0
+
+
+@pytest.mark.parametrize(("baseline_usd", "saved"), [(120.0, 0.75), (20.0, -0.5), (0.0, None), (None, None)])
+def test_the_saving_is_a_share_of_the_baselines_cost(baseline_usd, saved):
+    assert saved_share(30.0, baseline_usd) == saved
+
+
+def test_a_replica_pays_for_its_share_of_one_of_the_nodes_gpus():
+    node = factories.offer(usd_per_hour=9.0, accelerators_per_node=4)
+
+    assert usd_per_busy_s(node, 0.4) == pytest.approx(0.9 / 3600)
+
+
+def test_gpus_and_vcpus_that_fill_parts_of_nodes_pay_the_whole_price_together():
+    """A node has 4 GPUs and 28 vCPUs for models. 6 GPUs fill 1.5 nodes and 70 vCPUs 2.5, so they pay 3/8 and 5/8."""
+    node = factories.offer(accelerators_per_node=4, vcpus=32.0)
+
+    assert price_factor(node, 6, 70, on_vcpus=False) == pytest.approx(3 / 8)
+    assert 28 * price_factor(node, 6, 70, on_vcpus=True) == pytest.approx(4 * 5 / 8)
+
+
+def test_replicas_that_share_a_gpu_are_cheaper_if_they_spend_time_on_the_host():
+    """Of 0.03 s, the GPU computes for 0.01 s. Four replicas on its four vCPUs keep it busy."""
+    timing = SLOW.timings[0].model_copy(update={"host_s": 0.02})
+
+    assert costs(Prices(offers=(T4,)), timings=(timing,)) == pytest.approx(0.01 * 0.001)
+    assert costs(Prices(offers=(T4,)), timings=(timing,), memory_gib=12.0) == pytest.approx(0.03 * 0.001)
+
+
+def test_a_server_is_priced_only_on_nodes_with_enough_gpus():
+    two_gpus = factories.offer("two-t4", usd_per_hour=14.4, accelerators_per_node=2)
+
+    assert costs(Prices(offers=(T4, two_gpus)), batch=1, devices=2.0) == pytest.approx(0.03 * 0.002)
+
+
+def test_a_model_that_needs_the_memory_of_several_vcpus_pays_for_all_of_them():
+    """Each vCPU has 4 GiB and costs $0.001 a second. 7 GiB need two, and the second does not shorten the call."""
+    cpus = factories.offer("cpu-node", "CPU-node", 14.4, accelerators_per_node=0, accelerator_memory_gib=0.0)
+    profiles = Profiles(profiles=(factories.profile("m", "CPU-node", 0.01, memory_gib=7.0),))
+
+    assert unit_costs(["m"], profiles, Prices(offers=(T4, cpus)), 1) == {"m": pytest.approx(2 * 0.03 * 0.001)}
+
+
+def test_a_missing_profile_is_reported_with_the_models_own_profiles_and_a_similar_name():
+    profiled_on = {"a": "H100", "middle": "A100-40GB", "z": "TPU"}
+    profiles = Profiles(profiles=tuple(factories.profile(*pair, 0.01) for pair in profiled_on.items()))
+
+    similar, unlike, unknown = without_profile(["Middle".lower(), "z", "new"], Prices(offers=(T4, A100)), profiles)
+
+    assert "got profiles only on A100-40GB" in str(similar)
+    assert similar.remedy == "check whether A100-40GB is an alias of A100; otherwise profile it on one of: A100, T4"
+    assert "got profiles only on TPU" in str(unlike)
+    assert unlike.remedy == unknown.remedy == "profile it on one of: A100, T4"
+    assert "profiles only" not in str(unknown)
+
+
+def rented(offer, count):
+    return PlannedNodes(count=count, **offer.model_dump(include=set(PlannedNodes.model_fields)))
+
+
+def test_node_lines_separate_the_routers_share_of_their_instance_type():
+    """Three routers take one vCPU each, or three quarters of a node."""
+    cpus = factories.offer("cpu-node", "CPU-node", 0.4, accelerators_per_node=0)
+    router = RouterPlacement(node_type="CPU-node".lower(), replicas=3, vcpus=1)
+    nodes = [rented(A100, 1), rented(cpus, 2), rented(T4, 3)]
+
+    lines = node_lines(nodes, router, cpus, hours=10)
+
+    assert [line.name for line in lines] == [
+        "nodes: a100-node",
+        "router: cpu-node",
+        "nodes: cpu-node",
+        "nodes: t4-node",
+    ]
+    assert [line.quantity for line in lines] == pytest.approx([10, 7.5, 12.5, 30])
+    assert [line.unit_price_usd for line in lines] == [18, 0.4, 0.4, 3.6]
+    assert [line.usd for line in lines] == pytest.approx([180, 3, 5, 108])
+
+
+def test_dedicated_router_nodes_have_one_line_for_one_hour_by_default():
+    cpus = factories.offer("cpu-node", "CPU-node", 0.4, accelerators_per_node=0)
+
+    (line,) = node_lines([rented(cpus, 2)], RouterPlacement(node_type="cpu-node", replicas=2), cpus)
+
+    assert (line.name, line.quantity, line.usd) == ("router: cpu-node", 2, 0.8)
+
+
+def test_memory_that_is_known_only_for_the_largest_batch_limits_the_batch():
+    timings = (*SLOW.timings[:-1], SLOW.timings[-1].model_copy(update={"memory_gib": 20.0}))
+
+    assert costs(Prices(offers=(T4,)), batch=16, timings=timings) == pytest.approx(0.001 * 0.1 / 8)

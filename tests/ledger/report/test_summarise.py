@@ -13,12 +13,18 @@ from hypothesis import strategies as st
 
 from coe.cascade.evaluate import accuracy_interval
 from coe.errors import InvalidInput
-from coe.ledger.report.summarise import gather, summarise, summarised
+from coe.ledger import LedgerReader
+from coe.ledger.report.findings.notes import LOCAL_RUN
+from coe.ledger.report.summarise import NOTHING_ANSWERED, gather, report_so_far, summarise, summarised
+from coe.ledger.report.sums.ledger_totals import LedgerTotals
 from coe.ledger.report.sums.window import cut_span, part_of_run
 from coe.ledger.report.types import Report
+from coe.types.notes import RoutineNote
 from coe.types.records import Answer, BatchRun, Bench, NodeSpan, Record
 from coe.types.shift import ShiftStatus
 from coe.types.workloads import Link, LinkTraffic, Sites
+from tests.ledger.report.records_case import counted
+from tests.support import ledger_case
 from tests.support import report_case as case
 
 
@@ -504,3 +510,64 @@ def test_a_pause_between_ledgers_is_not_time_in_service() -> None:
 
     assert paused.window.seconds == pytest.approx(whole.window.seconds / 2)
     assert paused.served.rate_per_s == pytest.approx(2 * whole.served.rate_per_s)
+
+
+def test_the_notes_of_a_ledger_are_warnings_unless_they_are_routine():
+    notes = ("A file is missing.", RoutineNote("A file was archived."))
+
+    result = report(ledger_notes=notes, unaccounted=3)
+
+    assert result.ledger_notes == result.notes[-2:] == notes
+    assert [note for note in notes if note in result.warnings] == ["A file is missing."]
+    assert (result.served.unaccounted, report().served.unaccounted) == (3, 0)
+
+
+def test_a_period_without_answers_has_a_bill_but_no_month():
+    spans = [NodeSpan(name, 1, usd, case.START_S, case.END_S) for name, usd in case.PRICES.items()]
+
+    result = summarise(case.plan(), spans)
+
+    assert result.cost("allocation").usd == pytest.approx(0.013)
+    assert (result.verdict[0], result.month) == (NOTHING_ANSWERED, None)
+
+
+def test_a_running_service_reports_its_warnings_first_and_no_lost_records():
+    running = counted(case.records(), case.START_S - 10)
+
+    plain = report_so_far(running)
+    warned = report_so_far(running, ["The disk is full."])
+
+    assert warned.warnings == ("The disk is full.", *plain.warnings)
+    assert set(warned.notes) - set(plain.notes) == {"The disk is full."}
+    assert plain.served.unaccounted == 0
+    assert LOCAL_RUN not in plain.warnings
+
+
+def test_answers_are_counted_by_their_absent_voters_and_their_causes():
+    reduced = Answer("q", case.START_S, case.START_S + 1, 0, 0, 1.0, True, without="small", cause="model_hung:small")
+
+    served = summarise(case.plan(), [*case.records(), reduced]).served
+    healthy = summarise(case.plan(), case.records()).served
+
+    assert (served.without, served.causes) == ({"small": 1}, {"model_hung:small": 1})
+    assert (healthy.without, healthy.causes) == (None, None)
+
+
+@pytest.mark.parametrize("has_audits", [False, True])
+def test_audits_are_recommended_only_to_a_service_without_them(has_audits):
+    gathered = gather(case.plan(), ledger_case.traffic(hours=1) if has_audits else case.records())
+    shift = ShiftStatus(since_s=case.START_S, says="more escalations")
+
+    result = summarised(case.plan(), replace(gathered, facts=replace(gathered.facts, shift=shift)))
+
+    for sentences in (result.verdict, result.notes):
+        assert any("set `monitoring: audits`" in sentence for sentence in sentences) != has_audits
+
+
+def test_hourly_sums_leave_the_queries_of_the_start_up_out_of_the_latency(tmp_path):
+    starting = [Answer(f"early-{n}", case.START_S, case.START_S + 1, -1, -1, 0.0, True, "starting") for n in range(3)]
+    ledger_case.write(tmp_path, [*case.records(), *starting])
+
+    result = summarised(case.plan(), LedgerTotals.of_sums(case.plan(), LedgerReader(tmp_path).sums()))
+
+    assert (result.served.starting, result.latency.requests, result.latency.in_time) == (3, 11, 1)
