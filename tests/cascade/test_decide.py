@@ -12,10 +12,10 @@ from hypothesis import strategies as st
 from hypothesis.extra import numpy as hnp
 
 from coe.cascade.contract import check_rule
-from coe.cascade.decide import decide
-from coe.cascade.rules import score, vote
+from coe.cascade.decide import decide, decide_from_scores, is_borderline
+from coe.cascade.rules import Scored, score, vote
 from coe.errors import InvalidInput
-from coe.types import Tier
+from coe.types import ABSTAINED, Tier
 from coe.types.tables import Decision, Outputs
 
 NAMES = "abcdef"
@@ -191,7 +191,61 @@ def test_score_is_at_most_one_despite_rounding() -> None:
     assert decide(tier(2, "score", threshold=1.0), sure).accepted[0]
 
 
+@pytest.mark.parametrize(
+    ("answers", "quorum", "accepted", "settled"),
+    [
+        ([0, 1, 2], 2, False, True),
+        ([0, 0, 1], 2, True, True),
+        ([0, 0, -1], 2, True, True),
+        ([0, 1, -1], 2, False, False),
+        ([0, 0, -1], 3, False, False),
+        ([0, 1, -1], 3, False, True),
+        ([0, 1, 2], None, True, True),
+        ([0, 0, -1], None, True, True),
+        ([0, 1, -1], None, True, False),
+        ([-1, -1, -1], None, False, False),
+        ([ABSTAINED] * 3, 2, False, True),
+        ([ABSTAINED] * 3, None, True, True),
+    ],
+)
+def test_an_item_is_settled_if_no_missing_vote_could_change_its_decision(answers, quorum, accepted, settled) -> None:
+    decision = decide(tier(3, quorum=quorum), one(answers))
+
+    assert (decision.accepted[0], decision.settled[0]) == (accepted, settled)
+    assert decision.degraded[0] == (-1 in answers)
+
+
+@pytest.mark.parametrize("bar", [-2.0, 0.0, 0.5])
+def test_acceptance_needs_a_class_a_certain_answer_and_a_score_at_the_bar(bar: float) -> None:
+    cases = list(itertools.product([ABSTAINED, -1, 0, 1], [bar - 0.1, bar, bar + 0.1], [False, True]))
+    scored = Scored(*map(np.array, zip(*cases, strict=True)))
+    with_missing_votes = Outputs(np.full((len(cases), 2), -1))
+
+    decision = decide_from_scores(scored, bar, with_missing_votes)
+
+    accepted = [case for case, is_accepted in zip(cases, decision.accepted, strict=True) if is_accepted]
+    assert accepted == [(0, bar, True), (0, bar + 0.1, True), (1, bar, True), (1, bar + 0.1, True)]
+    assert (decision.settled == decision.accepted).all(), "without a highest score, nothing escalates early"
+
+
+def test_an_item_is_borderline_once_it_is_sure_to_meet_only_the_loose_quorum() -> None:
+    outputs = Outputs(np.array([[0, 0, 1], [0, 0, 0], [0, 1, 2], [0, 0, -1], [0, 1, -1]]))
+    strict, loose = (decide(tier(3, quorum=quorum), outputs) for quorum in (3, 2))
+
+    assert is_borderline(strict, loose).tolist() == [True, False, False, False, False]
+
+
 # --- Refusals ---
+
+
+def test_only_a_tier_that_carries_votes_takes_more_than_its_own() -> None:
+    carrying = Tier(members=("a", "b"), quorum=2, carry=True)
+
+    assert decide(carrying, one([0, 1, 1])).accepted[0]
+    with pytest.raises(ValueError, match="1 models for a tier of 2"):
+        decide(carrying, one([0]))
+    with pytest.raises(ValueError, match="3 models for a tier of 2"):
+        decide(tier(2, quorum=2), one([0, 1, 1]))
 
 
 def test_wrong_number_of_models_raises_value_error() -> None:
@@ -210,8 +264,6 @@ def test_unknown_rule_error_lists_the_available_rules() -> None:
 
 
 def test_the_contract_catches_a_rule_that_ignores_missing_votes() -> None:
-    from coe.cascade.rules import Scored
-
     def careless(outputs: Outputs) -> Scored:
         scored = vote(outputs)
         return Scored(scored.answer, scored.score, np.ones(len(scored.answer), dtype=np.bool_))

@@ -4,6 +4,7 @@ from __future__ import annotations
 
 import numpy as np
 import pytest
+from scipy.optimize import brentq
 
 from coe.cascade.paired_sequence import _STAKES, PairedOutcomes
 
@@ -71,3 +72,43 @@ def test_each_bound_spends_half_of_the_error_probability() -> None:
 
     assert 1 / capital == pytest.approx(DELTA / 2, rel=1e-3)
     assert low == -high
+
+
+def rejected_from(losses: float, gains: float, ties: float) -> float:
+    """Return the mean at which the capital, averaged over the stakes, reaches 2 / DELTA."""
+    counts = {1: losses, -1: gains, 0: ties}
+
+    def capital(mean: float) -> float:
+        return np.prod([(1 + _STAKES * (mean - x) / (1 - mean)) ** n for x, n in counts.items()], axis=0).mean()
+
+    return brentq(lambda mean: capital(mean) - 2 / DELTA, -1.0, 0.999)
+
+
+@pytest.mark.parametrize(("losses", "gains", "ties"), [(7, 3, 50), (3, 7, 50), (45, 2, 3), (2, 45, 3), (1, 1, 3)])
+def test_the_bounds_are_the_first_means_that_the_bets_reject(losses: int, gains: int, ties: int) -> None:
+    low, high = PairedOutcomes(losses + gains + ties, losses, gains).interval(DELTA)
+
+    assert 0 <= high - rejected_from(losses, gains, ties) < 1e-5
+    assert 0 <= -low - rejected_from(gains, losses, ties) < 1e-5
+
+
+def test_an_unknown_outcome_is_a_loss_in_the_upper_bound_and_a_gain_in_the_lower_one() -> None:
+    interval = PairedOutcomes(60, losses=7, gains=3, possible_losses=5, possible_gains=6).interval(DELTA)
+
+    assert interval == pytest.approx((-rejected_from(9, 7, 44), rejected_from(12, 3, 45)), abs=1e-5)
+
+
+def test_dependent_queries_count_as_their_number_of_groups() -> None:
+    grouped = PairedOutcomes(203, losses=22, gains=9, possible_losses=7, possible_gains=5)
+    expected = -rejected_from(3.5, 5.5, 41.75), rejected_from(7.25, 2.25, 41.25)
+
+    assert grouped.interval(DELTA, dependence=4) == pytest.approx(expected, abs=1e-5)
+
+
+def test_outcomes_that_are_not_given_did_not_occur() -> None:
+    assert PairedOutcomes(60, 7).interval(DELTA) == PairedOutcomes(60, 7, 0, 0, 0).interval(DELTA)
+
+
+def test_no_bound_exceeds_the_range_of_the_outcomes() -> None:
+    assert PairedOutcomes(5000, losses=5000).interval(DELTA)[1] == 1
+    assert PairedOutcomes(5000, losses=0, gains=5000).interval(DELTA)[0] == -1
