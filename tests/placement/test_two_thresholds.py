@@ -3,12 +3,16 @@
 import pytest
 
 from coe.cost.money import monthly
+from coe.errors import Infeasible
+from coe.placement import schedule as scheduler
 from coe.placement.acceptance import Judge
 from coe.placement.effort import Effort
 from coe.placement.monitoring import with_monitoring
+from coe.placement.month import MonthSearch
 from coe.placement.request import single_model_cascade
 from coe.placement.schedule import schedule
 from coe.placement.simulator import verify
+from coe.placement.simulator.month import price_month
 from coe.placement.solver.pins import Pin
 from coe.types.cascades import Borderline
 from coe.types.loads import LoadCurve
@@ -36,6 +40,22 @@ def test_the_saving_of_two_thresholds_is_against_the_fixed_fleet_of_one(plan):
 
     assert with_two.month.fixed.usd < with_one.month.fixed.usd
     assert with_two.one_threshold_usd_per_month == pytest.approx(with_one.month.fixed.usd)
+
+
+def test_two_thresholds_claim_no_saving_if_one_threshold_exceeds_the_quotas(plan, monkeypatch):
+    def exceed_quota(request):
+        assert not request.has_reasons, "only its price is read"
+        raise Infeasible(["no fleet"])
+
+    load = LoadCurve.daily(100, 600)
+    monkeypatch.setattr(scheduler, "peak_plan", exceed_quota)
+    monkeypatch.setattr(MonthSearch, "best_option", lambda *_: pytest.fail("no autoscaled fleet fits"))
+    without_baseline = plan.model_copy(update={"baseline": None})
+
+    priced = scheduler._with_month_of_one_threshold(without_baseline, request_of(plan, load=load, effort=Effort.BOUND))
+
+    assert priced.month.autoscaled == priced.month.fixed == price_month(plan, load, None)
+    assert priced.one_threshold_usd_per_month is None
 
 
 def test_a_peak_is_simulated_with_the_credit_that_quiet_hours_have_saved(plan):

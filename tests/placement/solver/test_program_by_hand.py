@@ -3,6 +3,7 @@
 from dataclasses import replace
 from types import SimpleNamespace
 
+import numpy as np
 import pytest
 
 from coe.errors import Unavailable
@@ -12,6 +13,7 @@ from coe.placement.solver.milp import Program
 from coe.placement.solver.pins import Pin
 from coe.placement.solver.problem import PlacementProblem
 from coe.placement.solver.regions import root_region
+from coe.types import TokenRate
 from tests.support import factories
 
 T4 = factories.offer("t4", "T4", 1.0, quota=None)
@@ -35,14 +37,14 @@ def hosted(fee_usd):
     return column(per_s=(1e9,), share=0.0, api="provider/m", fee_usd_per_item=fee_usd)
 
 
-def program(*columns, demand_per_s=40.0, classes=(1.0,), with_flows=False, **fields):
+def program(*columns, demand_per_s=40.0, classes=(1.0,), with_flows=None, **fields):
     members = dict.fromkeys(each.member for each in columns)
     offers = tuple(dict.fromkeys(each.offer for each in columns))
     problem = PlacementProblem(
         columns=columns,
         offers=offers,
         demand_per_s=dict.fromkeys(members, demand_per_s),
-        tier_of=dict.fromkeys(members, 0),
+        tier_of={each.member: each.tier for each in columns},
         path=(0,),
         latency_s=1.0,
         min_replicas=1,
@@ -52,7 +54,8 @@ def program(*columns, demand_per_s=40.0, classes=(1.0,), with_flows=False, **fie
         classes=dict.fromkeys(members, classes),
     )
     problem = replace(problem, **fields)
-    return Program(problem, root_region(problem), with_flows=with_flows)
+    options = {} if with_flows is None else {"with_flows": with_flows}
+    return Program(problem, root_region(problem), **options)
 
 
 def cheapest(*columns, **options):
@@ -216,3 +219,282 @@ def test_an_unused_node_type_does_not_free_the_next_from_having_one_share():
 def test_pinned_replicas_are_not_exceeded_to_meet_the_demand():
     assert cheapest(column(T4), counted=(Pin("m", frozenset({"t4"}), replicas=4, share=1.0),)).replicas == {0: 4}
     assert cheapest(column(T4), counted=(Pin("m", frozenset({"t4"}), replicas=3, share=1.0),)) is None
+
+
+def relaxed_usd(*columns, **options):
+    built = program(*columns, **options)
+    return built.solve_relaxation(built.cost_objective())
+
+
+def language_model(offer=T4, per_s=(10.0,), **changes):
+    """A replica that batches by itself."""
+    plain = column(offer, per_s, **changes)
+    rate = TokenRate(prompt_tokens=1, completion_tokens=1, requests_per_s=1, latency_p99_s=1)
+    return replace(plain, profile=plain.profile.model_copy(update={"token_rates": (rate,)}))
+
+
+def for_short_queries(offer, per_s):
+    """A replica that misses the SLO for the second class of queries."""
+    return replace(column(offer, per_s), latency_s=(0.1, 5.0))
+
+
+# --- The solver's limits ---
+
+
+@pytest.mark.parametrize(("gap", "solvers_gap"), [(0.0, 0.0), (0.01, 0.005), (0.3, 0.15)])
+def test_the_solver_gets_the_time_that_is_left_and_half_of_the_gap(monkeypatch, gap, solvers_gap):
+    given = {}
+    verdict = SimpleNamespace(x=None, status=2)
+    monkeypatch.setattr(milp.LinearModel, "minimize", lambda _, __, options: given.update(options) or verdict)
+    built = program(column(), gap=gap)
+
+    built.solve(built.cost_objective(), 0.05)
+
+    assert given["time_limit"] == 0.05
+    assert given["mip_rel_gap"] == pytest.approx(solvers_gap, abs=1e-8)
+
+
+def test_a_model_without_a_usable_column_is_infeasible_even_without_time():
+    unavailable = column(T4.model_copy(update={"quota": 0}))
+    no_common_size = column(batch_size=4), column(member="other", batch_size=8)
+
+    for built in (program(unavailable), program(*no_common_size)):
+        assert built.solve(built.cost_objective(), 0.0) is None
+
+
+def test_an_infeasible_relaxation_has_no_bound():
+    assert relaxed_usd(column(T4.model_copy(update={"quota": 3}))) is None
+
+
+# --- The bound of the relaxation ---
+
+
+@pytest.mark.parametrize("changes", [{}, {"host_s_per_item": 0.01}])
+def test_the_relaxation_knows_that_a_light_load_needs_a_whole_replica(changes):
+    assert relaxed_usd(column(**changes), demand_per_s=2.0, min_replicas=0) == pytest.approx(1)
+
+
+@pytest.mark.parametrize(("min_replicas", "usd_per_hour"), [(0, 0.2), (1, 1.0), (2, 2.0)])
+def test_the_minimum_of_replicas_also_bounds_a_relaxation_with_flows(min_replicas, usd_per_hour):
+    options = {"demand_per_s": 2.0, "min_replicas": min_replicas, "with_flows": True}
+
+    assert relaxed_usd(column(), **options) == pytest.approx(usd_per_hour)
+
+
+# --- Batch sizes ---
+
+
+def test_a_model_does_not_mix_batch_sizes():
+    """One replica of each would serve 45 queries a second for $4."""
+    solution = cheapest(column(T4, batch_size=4), column(L4, (35.0,), batch_size=8), demand_per_s=45.0)
+
+    assert (solution.replicas, solution.usd_per_hour) == ({0: 5}, pytest.approx(5))
+
+
+@pytest.mark.parametrize(("first", "second"), [(4, 8), (8, 4)])
+def test_each_tier_chooses_its_own_batch_size(first, second):
+    small = column(per_s=(40.0,), batch_size=first), column(batch_size=second)
+    large = (column(per_s=(rate,), member="z", tier=1, batch_size=size) for rate, size in [(5, first), (20, second)])
+
+    solution = cheapest(*small, *large)
+
+    assert (solution.replicas, solution.usd_per_hour) == ({0: 1, 3: 2}, pytest.approx(3))
+
+
+def test_a_language_model_does_not_restrict_the_batch_size_of_its_tier():
+    voters = language_model(batch_size=2), column(member="other"), column(per_s=(20.0,), member="other", batch_size=8)
+
+    assert cheapest(*voters).replicas == {0: 4, 2: 2}
+    assert cheapest(language_model()).replicas == {0: 4}
+
+
+def test_a_column_that_batches_by_itself_serves_beside_any_batch_size():
+    columns = column(batch_size=4), column(per_s=(12.0,), batch_size=8), language_model(L4, (40.0,))
+
+    for with_flows in (False, True):
+        solution = cheapest(*columns, demand_per_s=52.0, with_flows=with_flows)
+
+        assert solution.replicas == {1: 1, 2: 1}
+        assert [*solution.flows_per_s[1], *solution.flows_per_s[2]] == pytest.approx([12, 40])
+
+
+def test_replicas_of_a_batch_size_that_was_not_chosen_are_left_out():
+    limited = T4.model_copy(update={"quota": 20})
+    built = program(column(limited, batch_size=4), column(limited, batch_size=8))
+    as_many_as_possible = np.full_like(built.cost_objective(), -1.0)
+
+    assert list(built.solve(as_many_as_possible, 10.0).replicas.values()) == [4]
+
+
+def test_pinned_replicas_are_rented_for_only_one_batch_size():
+    pin = Pin("m", frozenset({"t4"}), replicas=5, share=1.0)
+
+    assert cheapest(column(batch_size=4), column(batch_size=8), counted=(pin,)).usd_per_hour == pytest.approx(5)
+
+
+@pytest.mark.parametrize(("pinned", "replicas"), [("m", {0: 5, 1: 4}), ("other", {0: 4, 1: 5})])
+def test_a_pin_leaves_the_other_model_free(pinned, replicas):
+    pin = Pin(pinned, frozenset({"t4"}), replicas=5, share=1.0)
+
+    assert cheapest(column(), column(member="other"), counted=(pin,)).replicas == replicas
+
+
+# --- Classes of queries ---
+
+
+def test_a_column_gets_no_flow_of_a_class_that_it_is_too_slow_for():
+    columns = for_short_queries(T4, (30.0, 30.0)), column(L4, (30.0, 10.0))
+
+    solution = cheapest(*columns, classes=(0.75, 0.25))
+
+    assert solution.replicas == {0: 1, 1: 1}
+    assert [*solution.flows_per_s[0], *solution.flows_per_s[1]] == pytest.approx([30, 0, 0, 10])
+
+
+def test_different_types_may_carry_the_floor_of_different_classes():
+    """Half of 30 short queries fill a T4, and half of 10 long ones an L4. Neither could carry half of the mix."""
+    columns = for_short_queries(T4, (15.0, 15.0)), column(L4, (0.1, 5.0)), column(SPOT, (30.0, 10.0))
+
+    solution = cheapest(*columns, classes=(0.75, 0.25), on_demand_floor=0.5)
+
+    assert (solution.replicas, solution.usd_per_hour) == ({0: 1, 1: 1, 2: 1}, pytest.approx(4.25))
+
+
+def test_a_class_below_the_solvers_tolerance_goes_only_to_columns_that_can_serve_it():
+    columns = for_short_queries(T4, (10.0, 10.0)), column(L4, (10.0, 10.0))
+    built = program(*columns, classes=(0.5, 0.5))
+    no_flows = np.zeros_like(built.cost_objective())
+
+    flows = built._read_flows({0: 1, 1: 1}, no_flows)
+
+    assert flows == {0: (10, 0), 1: (10, 20)}
+
+
+# --- Fees ---
+
+
+@pytest.mark.parametrize("rest_per_s", [0.5, 5.0])
+def test_a_hosted_model_is_paid_for_exactly_the_calls_that_it_gets(rest_per_s):
+    solution = cheapest(hosted(5e-5), column(), demand_per_s=20 + rest_per_s)
+
+    assert solution.usd_per_hour == pytest.approx(2 + rest_per_s * 3600 * 5e-5)
+    assert [*solution.flows_per_s[0], *solution.flows_per_s[1]] == pytest.approx([rest_per_s, 20])
+
+
+@pytest.mark.parametrize("per_s", [(10.0,), (10.0, 10.0)], ids=["one class", "two classes"])
+def test_a_cheap_hosted_model_takes_the_whole_load(per_s):
+    api = column(per_s=(1e9,) * len(per_s), share=0.0, api="provider/m", fee_usd_per_item=1e-6)
+
+    solution = cheapest(column(per_s=per_s), api, classes=(1 / len(per_s),) * len(per_s))
+
+    assert (solution.replicas, solution.usd_per_hour) == ({1: 1}, pytest.approx(40 * 3600 * 1e-6))
+
+
+def test_a_hosted_model_beside_nodes_cannot_serve_the_load_with_a_fraction_of_a_replica():
+    built = program(column(usd_per_item=1.0), hosted(0.0), min_replicas=0, with_flows=True)
+    objective = 1e6 * built.usage_objective()
+
+    solution = built.solve(objective, 10.0)
+
+    assert solution.replicas == {1: 1}
+    assert built.solve_relaxation(objective) == pytest.approx(solution.usd_per_hour)
+
+
+# --- Decoding ---
+
+
+@pytest.mark.parametrize(("host_s_per_item", "nodes"), [(0.001, 1), (0.19, 2)])
+def test_decoding_needs_a_further_node_if_a_router_takes_its_vcpus(host_s_per_item, nodes):
+    """At the target utilization, ten items of 0.19 s take 3.8 of a node's four vCPUs."""
+    solution = cheapest(column(host_s_per_item=host_s_per_item), demand_per_s=10.0, routers=(T4,), router_cores=0.5)
+
+    assert solution.usd_per_hour == pytest.approx(nodes)
+
+
+# --- The loss of a node ---
+
+
+@pytest.mark.parametrize(("demand_per_s", "replicas"), [(17.9, 5), (18.1, 6), (35.9, 6), (36.1, 7)])
+def test_the_survivors_of_a_node_may_be_ninety_percent_busy(demand_per_s, replicas):
+    """A node takes four replicas with it, and each survivor carries 18 of its 20 queries a second."""
+    offer = T4.model_copy(update={"accelerators_per_node": 4})
+    built = program(column(offer), demand_per_s=demand_per_s, survive_node_loss=True, with_flows=True)
+
+    assert built.solve(built.usage_objective(), 10.0).replicas == {0: replicas}
+
+
+def test_replicas_on_different_types_protect_each_other():
+    columns = [column(offer.model_copy(update={"quota": 1})) for offer in (T4, L4)]
+
+    assert cheapest(*columns, demand_per_s=17.9, survive_node_loss=True).replicas == {0: 1, 1: 1}
+    assert cheapest(*columns, demand_per_s=18.1, survive_node_loss=True) is None
+
+
+def test_a_column_that_is_too_slow_for_a_class_is_no_spare():
+    columns = for_short_queries(T4, (10.0, 10.0)), column(L4, (10.0, 10.0))
+
+    assert cheapest(*columns, demand_per_s=1.0, classes=(0.5, 0.5), survive_node_loss=True).replicas == {1: 2}
+
+
+def test_a_column_that_is_too_slow_for_a_class_needs_no_spare_of_its_own():
+    """Two of three L4s carry 35 queries a second when they are busy. At the target, three carry only 30."""
+    columns = for_short_queries(T4, (10.0, 10.0)), column(L4, (10.0, 10.0))
+
+    assert cheapest(*columns, demand_per_s=35.0, classes=(0.5, 0.5), survive_node_loss=True).replicas == {0: 1, 1: 3}
+
+
+def test_a_single_replica_needs_a_spare_even_if_a_hosted_model_is_listed_first():
+    built = program(hosted(1.0), column(), demand_per_s=10.0, survive_node_loss=True, with_flows=True)
+
+    assert sum(built.solve(built.usage_objective(), 10.0).replicas.values()) == 2
+
+
+# --- Shares ---
+
+
+@pytest.mark.parametrize(("fields", "usd_per_hour"), [({}, 2), ({"short_of_memory": frozenset({"t4"})}, 3)])
+def test_a_model_mixes_shares_on_a_node_type_unless_its_memory_is_short(fields, usd_per_hour):
+    """A whole GPU and a half leave the other half to the second model."""
+    columns = column(), column(per_s=(4.0,), share=0.5), column(per_s=(14.0,), member="other", share=0.5)
+
+    assert cheapest(*columns, demand_per_s=14.0, **fields).usd_per_hour == pytest.approx(usd_per_hour)
+
+
+def test_a_share_above_one_half_is_not_mixed_with_another():
+    """Three quarters and a quarter would fill one GPU, and serve 10 queries a second."""
+    solution = cheapest(column(per_s=(8.0,), share=0.75), column(per_s=(2.0,), share=0.25), demand_per_s=10.0)
+
+    assert (len(solution.replicas), solution.usd_per_hour) == (1, pytest.approx(2))
+
+
+def test_a_model_runs_on_the_gpus_of_a_node_type_or_on_its_vcpus():
+    """The GPU and one vCPU of a single node would serve 11 queries a second."""
+    solution = cheapest(column(), column(per_s=(1.0,), on_vcpus=True), demand_per_s=11.0)
+
+    assert (solution.replicas, solution.usd_per_hour) == ({0: 2}, pytest.approx(2))
+
+
+def test_the_preference_for_small_fitted_shares_grows_with_the_share_of_a_gpu():
+    def penalty_usd(*columns):
+        built = program(*columns, demand_per_s=10.0, with_flows=True)
+        return built.solve(built.usage_objective(), 10.0).usd_per_hour
+
+    third = column(share=1 / 3)
+
+    assert penalty_usd(column(share=2 / 5)) == pytest.approx(2 * penalty_usd(column(share=1 / 5)), rel=0.01)
+    assert penalty_usd(third, column(on_vcpus=True)) == pytest.approx(0, abs=1e-5)
+
+
+def test_the_preference_for_small_fitted_shares_does_not_outweigh_four_cents_an_hour():
+    columns = column(share=1 / 3, usd_per_item=2e-6), column(share=2 / 3, usd_per_item=1e-6)
+    built = program(*columns, demand_per_s=10.0, with_flows=True)
+
+    assert built.solve(built.usage_objective(), 10.0).replicas == {1: 1}
+
+
+def test_all_parts_of_a_machine_are_rented_with_the_one_that_is_used():
+    used, unused = (offer.model_copy(update={"part_of": "box"}) for offer in (T4, L4))
+
+    solution = cheapest(column(used), offers=(used, unused), quota={"t4": None, "l4": None})
+
+    assert solution.usd_per_hour == pytest.approx(4 * (1 + 3))
