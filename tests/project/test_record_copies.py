@@ -14,6 +14,8 @@ from coe.deploy import head_folder
 from coe.deploy.services import resolution, service_record
 from coe.deploy.services.identity import Identity
 from coe.deploy.services.service_record import is_record_open, locked_record, shared_record
+from coe.deploy.services.shared_results import share_observations
+from coe.errors import Unavailable
 from coe.io.storage import files
 from coe.project.folder import ProjectFolder
 from coe.project.history import SAMPLES, History, Release, pin_notice, read_history, write_history
@@ -21,8 +23,10 @@ from coe.project.release_files import store_text, stored_path
 from coe.project.running import RunningService
 from coe.project.served_plan import SERVED
 from coe.project.services import Service, add_to_index, naming_application, read_index
+from coe.project.stages.observations import store_observations, stored_observations
 from coe.project.store_entries import STATE
 from coe.serving.cluster import connection, served_plans
+from coe.types.observations import Observations
 from tests.project.stand_in_cluster import use_head_folder
 
 SHOP = Service(id="1", project="shop", application="shop", cluster="a:6379", created_s=1, deployed_s=2)
@@ -176,6 +180,84 @@ def test_without_any_copy_nothing_is_published(world):
     assert not world.warnings
 
 
+@pytest.fixture
+def writes(monkeypatch):
+    """The names of the files that are written on the head node and in the store."""
+    names = []
+    upload, write = head_folder.HeadFolder.upload, service_record.write_to_store
+
+    def upload_to_head(head, name, file):
+        names.append(name)
+        upload(head, name, file)
+
+    def write_to_store(place, name, content):
+        names.append(name)
+        write(place, name, content)
+
+    monkeypatch.setattr(head_folder.HeadFolder, "upload", upload_to_head)
+    monkeypatch.setattr(service_record, "write_to_store", write_to_store)
+    return names
+
+
+def test_a_command_writes_only_what_has_changed(world, writes):
+    laptop = world.clone(has_store=True)
+    laptop.deploy("a", weights="w")
+
+    writes.clear()
+    laptop.pull()
+    assert writes == []
+
+    laptop.deploy("b", weights="w")
+    assert writes == ["record.json", "record/shop.json"]
+
+
+def test_a_new_record_is_that_of_a_cluster_in_the_current_format(world):
+    world.clone().deploy("a")
+
+    stored = json.loads((world.head / "record.json").read_text())
+
+    assert (stored["version"], stored["history"]["is_local"]) == (2, False)
+
+
+def test_nothing_is_published_unless_the_merge_has_succeeded(world):
+    laptop = world.clone()
+    laptop.deploy("a")
+    laptop.project.cache.path("releases/cluster.json").write_text("{")
+
+    with laptop.command():
+        write_history(laptop.project.cache, History(is_local=False))
+
+    assert contents(world.head / "record.json") == ["a"]
+    assert ["cannot be merged into .coe" in warning for warning in world.warnings] == [True]
+
+
+@pytest.mark.parametrize("error", [OSError("no route"), ValueError("no route"), Unavailable("no route")], ids=repr)
+def test_a_store_that_cannot_be_written_leaves_the_head_its_copy(world, monkeypatch, error):
+    def fail(*_):
+        raise error
+
+    monkeypatch.setattr(service_record, "write_to_store", fail)
+    world.clone(has_store=True).deploy("a")
+
+    assert contents(world.head / "record.json") == ["a"]
+    assert ["no route" in warning for warning in world.warnings] == [True]
+
+
+def test_new_measurements_are_reported_once_even_if_two_copies_have_them(world):
+    laptop, other = world.clone(has_store=True), world.clone(has_store=True)
+    measured = Observations(observed_rows="rows", burst_per_s=7.0)
+    with laptop.command():
+        store_observations(laptop.project.cache, measured)
+        share_observations(laptop.project.cache)
+
+    with other.command() as first:
+        assert first.has_new_measurements
+    with other.command() as second:
+        assert not second.has_new_measurements
+
+    assert stored_observations(other.project.cache) == measured
+
+
 # --- Files ------------------------------------------------------------------------------------------------------------
 
 
@@ -219,6 +301,47 @@ def test_the_largest_files_stay_at_home_and_can_come_from_the_project(world, mon
     with in_ci.command(service=None) as record:
         assert record.fetch_release(release) == ["largest"]
     assert len(list(stored_path(in_ci.project.cache, "any").parent.iterdir())) == 3
+
+
+def test_the_rows_are_the_only_hidden_file_that_stays_at_home(world):
+    release = world.clone().deploy("a", **{".cache": "before", SAMPLES: "rows", ".env": "after"})
+    reloaded = Release.model_validate_json(release.model_dump_json())
+
+    with world.clone().command() as record:
+        assert record.fetch_release(reloaded) == [SAMPLES]
+
+
+def test_files_stay_at_home_while_the_heads_record_is_unreadable(world):
+    laptop = world.clone()
+    laptop.deploy("a")
+    (world.head / "record.json").write_text("{")
+
+    laptop.deploy("b", weights="w")
+
+    assert not (world.head / sha256("w")).exists()
+
+
+@pytest.mark.parametrize(("deployed", "edited"), [("one", "two"), ("two", "one")])
+def test_a_file_that_was_edited_in_the_project_comes_from_the_head(world, deployed, edited):
+    release = world.clone().deploy("a", weights=deployed)
+    in_ci = world.clone()
+    (in_ci.project.folder / "weights").write_text(edited)
+
+    with in_ci.command() as record:
+        assert record.fetch_release(release) == []
+
+    assert stored_path(in_ci.project.cache, sha256(deployed)).read_text() == deployed
+
+
+def test_a_damaged_file_on_the_head_is_not_kept(world):
+    release = world.clone().deploy("a", weights="w")
+    (world.head / sha256("w")).write_text("damaged")
+    in_ci = world.clone()
+
+    with in_ci.command() as record:
+        assert record.fetch_release(release) == ["weights"]
+
+    assert not stored_path(in_ci.project.cache, sha256("w")).exists()
 
 
 # --- The store --------------------------------------------------------------------------------------------------------
@@ -293,6 +416,73 @@ def test_an_unidentified_service_neither_takes_nor_overwrites_a_registered_recor
     assert contents(world.store / "shop.json") == ["a"]
 
 
+def test_a_record_from_before_the_index_is_given_to_a_clone_without_releases(world):
+    world.clone(has_store=True).deploy("a")
+    shutil.rmtree(world.store / "shop")
+
+    assert world.clone(has_store=True).pull(service=None) == ["a"]
+
+
+@pytest.mark.parametrize(("unlisted", "listed"), [(SHOP, STAGING), (STAGING, SHOP)])
+def test_another_services_entry_does_not_identify_a_record_that_the_index_lacks(world, unlisted, listed):
+    world.clone(has_store=True).deploy("a", unlisted)
+    shutil.rmtree(world.head.parent)
+    (world.store / "shop/services.json").unlink()
+    world.clone(has_store=True).deploy("s", listed)
+
+    stranger = world.clone(has_store=True)
+    stranger.project.cache.service = unlisted
+    release = Release(number=0, deployed_s=7, summary="", content="x", files={})
+    write_history(stranger.project.cache, History(is_local=False).with_release(release, served="x"))
+
+    assert stranger.pull(unlisted) == ["x"]
+
+
+def test_a_clone_that_knows_other_services_does_not_adopt_the_stores(world):
+    world.clone(has_store=True).deploy("a")
+    laptop = world.clone(has_store=True)
+    laptop.project.cache.make_folder()
+    add_to_index(laptop.project.cache.folder, STAGING)
+    laptop.project.cache.service = None
+
+    laptop.pull(service=None)
+
+    assert [entry.id for entry in read_index(laptop.project.cache.folder).services] == ["2"]
+
+
+@pytest.mark.parametrize(("others", "releases"), [(frozenset(), ["a"]), (frozenset({"shop"}), [])])
+def test_a_service_inherits_the_record_of_an_earlier_one_unless_that_still_runs(world, others, releases):
+    world.clone(has_store=True).deploy("a")
+    shutil.rmtree(world.head)
+    successor = SHOP.model_copy(update={"id": "3", "application": "default", "created_s": 9})
+    laptop = world.clone(has_store=True)
+    laptop.project.cache.service = successor
+
+    with locked_record(laptop.project, "coe up", world.warnings.append, lambda: Identity(successor, others=others)):
+        assert [release.content for release in laptop.history.releases] == releases
+
+
+def test_a_service_that_is_found_running_takes_its_place_in_the_store(world):
+    service = SHOP.model_copy(update={"deployed_s": 0})
+    laptop = world.clone(has_store=True)
+    laptop.project.cache.service = service
+
+    with locked_record(laptop.project, "coe up", world.warnings.append, lambda: Identity(service, served="running")):
+        pass
+
+    assert read_index(world.store / "shop").services == (service,)
+
+
+def test_a_command_without_a_cluster_publishes_to_the_store(world):
+    laptop = world.clone(has_store=True)
+    laptop.deploy("a")
+
+    laptop.deploy("b", service=None)
+
+    assert contents(world.store / "shop.json") == ["a", "b"]
+    assert not world.warnings
+
+
 # --- The lock ---------------------------------------------------------------------------------------------------------
 
 
@@ -337,13 +527,14 @@ def test_a_command_waits_for_the_holder_and_stops_it_only_on_request(world, monk
     thread.join()
 
 
-def test_a_command_follows_the_service_that_the_previous_holder_has_started(world):
-    world.clone().deploy("s", STAGING)
-    services = iter([SHOP, STAGING, STAGING])
+@pytest.mark.parametrize(("expected", "started"), [(SHOP, STAGING), (STAGING, SHOP)])
+def test_a_command_follows_the_service_that_the_previous_holder_has_started(world, expected, started):
+    world.clone().deploy("s", started)
+    services = iter([expected, started, started])
     laptop = world.clone()
 
     with locked_record(laptop.project, "coe up", world.warnings.append, lambda: Identity(next(services))) as record:
-        assert record.identity.service == STAGING
+        assert record.identity.service == started
         assert laptop.history.served == "s"
 
 
@@ -421,3 +612,30 @@ def test_a_head_that_cannot_be_locked_leaves_the_store_its_copy(world, monkeypat
 
     assert contents(world.store / "shop.json") == ["a"]
     assert "read-only file system" in world.warnings[0]
+
+
+def test_a_cluster_that_does_not_answer_leaves_a_command_the_stores_copy(world, connections, monkeypatch):
+    def fail(_):
+        raise RuntimeError("one of Ray's own errors")
+
+    world.clone(has_store=True).deploy("a")
+    monkeypatch.setenv("RAY_ADDRESS", "default:6379")
+    monkeypatch.setattr(service_record, "require_answer", fail)
+    laptop = world.clone(has_store=True)
+
+    with shared_record(laptop.project, "coe report") as record:
+        assert (record.identity, record.stop_requester(), connections) == (None, "", [])
+        assert laptop.history.served == "a"
+
+
+def test_without_a_cluster_a_name_selects_its_service_in_the_store(world, monkeypatch):
+    laptop = world.clone(has_store=True)
+    laptop.deploy("a")
+    world.clone(has_store=True).deploy("s", STAGING)
+    monkeypatch.setattr(service_record, "_service_address", lambda _: None)
+
+    with naming_application("staging"):
+        laptop.project = ProjectFolder(laptop.project.folder)
+
+        with shared_record(laptop.project, "coe report"):
+            assert laptop.history.served == "s"
