@@ -7,12 +7,14 @@ import pytest
 
 from coe.router.context import QueryListener
 from coe.router.demand import DemandMeter
-from coe.router.queries import CLIENT_IS_GONE, CostTracker, Overloaded, Unanswered
-from coe.types import ABSTAINED, MISSING_VOTE, Cascade, Tier
+from coe.router.queries import CLIENT_IS_GONE, CostTracker, LoadTestItems, Overloaded, TooMuchWork, Unanswered
+from coe.router.recall_audits import RecallAudits
+from coe.types import ABSTAINED, MISSING_VOTE, Audits, Cascade, Tier
 from coe.types.causes import MODEL_FAILED, MODEL_HUNG, MODEL_MISSING, MODEL_SLOW
-from coe.types.records import Answer, BatchRun
+from coe.types.records import Answer, Audit, BatchRun
 from tests.router.scripted_case import (
     ABSTAINS,
+    CLASSES,
     LARGE,
     LOST,
     ONE_TIER,
@@ -256,6 +258,15 @@ def test_a_full_tier_rejects_a_query_that_lost_its_only_vote():
     assert {answer.query_id: answer.status for answer in service.answers} == {"q0": "refused", "q1": "ok"}
 
 
+def test_an_image_must_be_decoded_within_the_slo_although_later_tiers_are_exempt():
+    service = ScriptedService(THREE_TIERS, ESCALATING, slow_tiers={1: 8.0, 2: 8.0}, decoding_s=lambda _item: 1.5)
+
+    with pytest.raises(TooMuchWork, match="SLO of 1 s"):
+        service.ask(0)
+
+    assert service.calls == []
+
+
 # --- Clients that leave -----------------------------------------------------------------------------------------------
 
 
@@ -286,12 +297,34 @@ def test_a_canceled_request_loses_all_its_open_queries():
     assert outcomes == {"q0": ("failed", "client_gone"), "q1": ("ok", ""), "q2": ("failed", "client_gone")}
 
 
+def test_a_canceled_request_leaves_no_unread_error_for_asyncio_to_log():
+    listener = mock.Mock(spec=QueryListener)
+    service = ScriptedService(TWO_TIERS, ESCALATING, listener=listener)
+    offer = service.core.tiers[1].offer
+    service.core.tiers[1].offer = lambda queries: offer(queries[:1]) + queries[1:]
+    log = mock.Mock()
+
+    async def talk():
+        asyncio.get_running_loop().set_exception_handler(log)
+        with pytest.raises(TimeoutError):
+            await asyncio.wait_for(service.request([0, 1]), 0.2)
+
+        _, rejected = listener.on_arrival.call_args.args[0]
+        rejected.result.__del__()  # A future logs its unread error when it is collected.
+
+    service.run(talk())
+
+    assert service.answers[0].status == "refused"
+    log.assert_not_called()
+
+
 @pytest.mark.parametrize(
     ("timeout_s", "is_gone", "fault", "cause"),
     [
         (0.5, False, "", "client_timeout"),
         (1.0, False, "", "queue_full:1"),
         (2.0, False, "", "queue_full:1"),
+        (10.5, False, "", "queue_full:1"),
         (0.5, True, "", "client_gone"),
         (2.0, True, "", "client_gone"),
         (0.5, True, MODEL_HUNG, "model_hung:large"),
@@ -324,6 +357,15 @@ def test_a_withheld_answer_is_marked_as_overruled_and_waits_from_its_decision():
 
     assert (answer.tier, answer.answer, answer.votes) == (2, 2, "0:88*0.875||2:88")
     assert waits == [(0, [0.0]), (2, [0.0])]
+
+
+def test_a_withheld_answer_of_a_later_tier_leaves_the_earlier_escalation_as_it_was():
+    service = ScriptedService(THREE_TIERS, ESCALATING | {"middle": [sure(1)]})
+    service.core.audits = mock.Mock(withholds=lambda _query, answer: answer.tier == 1)
+
+    (answer,) = service.ask(0)
+
+    assert answer.votes == "0:50>0.5|1:88*0.875|2:88"
 
 
 def test_the_last_tier_decides_a_withheld_query_without_the_carried_votes():
@@ -407,6 +449,16 @@ def test_a_listener_sees_a_withheld_query_move_to_the_last_tier():
     assert events_of(listener)[2:4] == [("on_withheld", "q0", 2), ("on_batch", 2, ["q0"])]
 
 
+def test_test_traffic_is_counted_once_in_each_of_three_tiers():
+    counts = []
+    votes = ESCALATING | {"small": [sure(0), unsure(0), unsure(0)], "middle": [sure(1), sure(1), unsure(1)]}
+    service = ScriptedService(THREE_TIERS, votes, on_test_queries=lambda *count: counts.append(count))
+
+    service.run(service.core.predict(LoadTestItems(items([0, 1, 2]))))
+
+    assert counts == [(0, 3), (1, 2), (2, 1)]
+
+
 def test_only_the_first_tiers_decision_is_reported_as_the_first():
     labels = []
     service = ScriptedService(
@@ -429,6 +481,28 @@ def test_the_samples_own_queries_are_not_recorded_as_answers():
     service.run(talk())
 
     assert [answer.query_id for answer in service.answers] == ["q1"]
+
+
+@pytest.mark.parametrize(
+    ("vote", "label", "outcome"), [(sure(0), 0, "same"), (sure(2), 2, "differs"), (LOST, MISSING_VOTE, "failed")]
+)
+def test_an_audit_asks_only_the_last_tier_and_is_no_second_answer(vote, label, outcome):
+    audits = Audits(share=1.0, usd_per_hour=1.0)
+    sampler = mock.Mock(audits=audits, recall=RecallAudits(CLASSES, []), batch_size=lambda _slo_s: 2)
+    service = ScriptedService(THREE_TIERS, {"small": [sure(0)], "large": [vote, sure(0)]}, sampler=sampler)
+
+    async def talk():
+        await service.request([0, 1])
+        await until_idle(service.core)
+
+    service.run(talk())
+
+    assert service.calls == [("small", START_S, [0, 1]), ("large", 10.125, [0, 1])]
+    assert [(answer.query_id, answer.tier) for answer in service.answers] == [("q0", 0), ("q1", 0)]
+    assert service.audits == [
+        Audit("q0", 0, 0, label, 10.125, 10.25, outcome),
+        Audit("q1", 0, 0, 0, 10.125, 10.25, "same"),
+    ]
 
 
 @pytest.mark.parametrize("is_paused", [False, True])
@@ -455,6 +529,22 @@ def test_submit_calls_back_once_after_the_last_answer(rows):
 
     ((delivered_s, answers),) = deliveries
     assert (delivered_s, [answer.tier for answer in answers]) == (10.25, [row % 2 for row in rows])
+
+
+def test_submit_still_waits_for_the_other_answers_after_a_rejection():
+    service = ScriptedService(TWO_TIERS, ESCALATING)
+    offer = service.core.tiers[1].offer
+    service.core.tiers[1].offer = lambda queries: offer(queries[1:]) + queries[:1]
+    deliveries = []
+
+    async def talk():
+        service.core.submit(items([0, 1]), 5.0, deliveries.append)
+        await asyncio.sleep(1)
+
+    service.run(talk())
+
+    ((rejected, answered),) = deliveries
+    assert (rejected.cause, answered.answer) == ("queue_full:2", 2)
 
 
 @pytest.mark.parametrize("tiers", [2, 3, 4, 5])

@@ -17,11 +17,11 @@ from coe.placement.simulator.router_run import run_routers
 from coe.router.audit_queue import AuditQueue
 from coe.router.credit import Credit, answers_early
 from coe.serving.http.protocol import answer_headers, marks
-from coe.types import Audits
+from coe.types import Audits, Cascade
 from coe.types.cascades import Borderline
 from coe.types.decisions import borderline_key
 from coe.types.records import Answer, Audit, Auditing
-from tests.router.scripted_case import LOST, TWO_TIERS, ScriptedService, sure, unsure
+from tests.router.scripted_case import LARGE, LOST, TWO_TIERS, ScriptedService, gate, sure, unsure
 from tests.support import factories
 from tests.support.core_case import Service
 from tests.support.plan_case import planned
@@ -86,6 +86,18 @@ def test_borderline_queries_escalate_until_they_have_used_the_last_tiers_room(ro
 
     assert (hard, easy) == ((2, ""), (0, ""))
     assert borderline == [(2, "escalated") if position < room else (1, "answered") for position in (1, 2)]
+
+
+@pytest.mark.parametrize("full", range(4))
+def test_only_a_full_last_tier_lets_a_borderline_query_use_credit(full):
+    cascade = Cascade(tiers=(gate("first"), gate("second"), gate("third"), LARGE))
+    votes = {"first": [unsure(0)], "second": [unsure(0)], "third": [(1, 0.75)], "large": [sure(2)]}
+    service = ScriptedService(with_credit(1.0, cascade, bar=0.7), votes)
+    service.core.tiers[full].has_headroom_after = lambda _arriving: False
+
+    (answer,) = service.ask(0)
+
+    assert (answer.answer, answer.borderline) == ((1, "answered") if full == 3 else (2, "escalated"))
 
 
 def test_a_borderline_query_that_falls_back_has_used_no_credit():

@@ -10,6 +10,7 @@ from coe.router.queries import LoadTestItems, Unanswered
 from coe.router.recall_audits import RecallAudits
 from coe.router.shadow import is_live
 from coe.types import ABSTAINED, Cascade, Tier
+from coe.types.causes import MODEL_MISSING
 from coe.types.records import Answer, Audit
 from tests.router.scripted_case import (
     ABSTAINS,
@@ -59,6 +60,16 @@ def test_the_first_accepted_answer_is_the_cascades():
     ]
 
 
+@pytest.mark.parametrize("member", ["base", "middle"])
+def test_only_the_tier_that_would_have_answered_is_marked_as_overruled(member):
+    cascade = Cascade(tiers=(gate("small"), gate(member), Tier(members=("large",))))
+    service = shadowing(cascade, {"small": [unsure(0)], member: [sure(1)], "large": [sure(2)]})
+
+    (answer,) = service.ask(0)
+
+    assert answer.votes == "0:50>0.5|1:88*0.875|2:88"
+
+
 def test_the_references_own_answer_is_neither_overruled_nor_compared():
     service = shadowing(TWO_TIERS, {"small": [unsure(1)], "large": [sure(2)]})
 
@@ -106,6 +117,16 @@ def test_a_query_passes_the_reference_only_until_the_cascade_has_decided_it():
     assert [(audit.query_id, audit.tier, audit.answer) for audit in service.audits] == [("q0", 0, 0), ("q1", 2, 1)]
 
 
+def test_a_query_that_the_cascade_decides_after_the_reference_calls_no_further_tier():
+    cascade = Cascade(tiers=(gate("large"), gate("middle"), Tier(members=("other",))))
+    service = shadowing(cascade, {"large": [unsure(2)], "middle": [sure(1)], "other": [sure(0)]})
+
+    (answer,) = service.ask(0)
+
+    assert (answer.tier, answer.answer, answer.done_s) == (1, 2, 10.25)
+    assert [member for member, *_ in service.calls] == ["large", "middle"]
+
+
 def test_a_slow_reference_is_awaited_like_a_last_tier():
     votes = {"small": [sure(0)], "large": [sure(2)]}
     service = shadowing(REFERENCE_IN_THE_MIDDLE, votes, call_s={"large": 3.0}, waits_for_slow_calls=True)
@@ -137,6 +158,17 @@ def test_without_the_reference_the_cascades_answer_is_a_fallback_that_is_not_com
     else:
         assert [(answer.answer, answer.status) for answer in answers] == [(0, "fallback"), (1, "fallback")]
     assert [audit.query_id for audit in service.audits] == ["q2"]
+
+
+def test_an_early_vote_never_passes_for_that_of_a_reference_which_the_query_did_not_reach():
+    service = shadowing(TWO_TIERS, {"small": [sure(1)]})
+    service.core.tiers[1].offer = list
+    service.core.diagnosis.models["large"].on_fault(START_S, MODEL_MISSING)
+
+    (answer,) = service.ask(0)
+
+    assert (answer.tier, answer.answer, answer.status, answer.cause) == (0, 1, "fallback", "model_missing:large")
+    assert service.audits == []
 
 
 def test_test_traffic_is_not_compared_and_only_the_ledger_says_so():

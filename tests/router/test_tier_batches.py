@@ -7,6 +7,7 @@ from unittest import mock
 import pytest
 
 from coe.router import admission
+from coe.router.demand import DemandMeter
 from coe.router.voting import TierRule
 from coe.types import ABSTAINED, MISSING_VOTE, Cascade, Tier
 from coe.types.outages import VoterOutage
@@ -141,6 +142,28 @@ def test_arriving_queries_count_toward_the_headroom_like_those_in_the_tier(held,
     assert (tier.has_headroom_after(arriving), tier.has_headroom_after(arriving + 1)) == (True, False)
 
 
+@pytest.mark.parametrize(("held", "has_headroom"), [(12, True), (13, False)])
+def test_a_tier_has_headroom_until_it_is_more_than_half_full(held, has_headroom):
+    (tier,) = ScriptedService(ONE_TIER, {}).core.tiers
+    tier.admission.is_adapting = True
+    admission.set_limit(tier.admission, 24)
+    tier.intake.held = held
+
+    assert tier.has_headroom == has_headroom
+
+
+@pytest.mark.parametrize(("dispatch", "in_flight"), [("parallel", 2), ("staged", 4)])
+def test_a_staged_tier_has_batches_in_flight_for_each_of_its_models(dispatch, in_flight):
+    """A router keeps two batches at each replica."""
+    starts_s = []
+    cascade = Cascade(tiers=(Tier(members=("small", "middle"), rule="vote", quorum=2, dispatch=dispatch), LARGE))
+    service = ScriptedService(cascade, VOTES, latency_s=4.0, on_batch_start=lambda *_: starts_s.append(now_s()))
+
+    service.run_together(*singles(service, 20))
+
+    assert starts_s.count(START_S) == in_flight
+
+
 @pytest.mark.parametrize(
     ("tier", "waits", "expected_s"),
     [(0, True, (2, 2, 2)), (1, True, (2, 2, 2)), (2, True, (5, 9, 10)), (2, False, (2, 2, 2))],
@@ -180,6 +203,29 @@ def test_only_a_full_batch_with_queries_behind_it_shows_the_throughput(count, se
         service.run_together(*singles(service, count))
 
     assert [call.args[2:] for call in observe.call_args_list] == expected
+
+
+def test_a_partial_batch_does_not_show_the_throughput_even_with_queries_behind_it():
+    service = ScriptedService(ONE_TIER, VOTES)
+
+    with mock.patch.object(admission, "observe_throughput") as observe:
+        service.run_together(service.request([9]), *singles(service, 8, after_s=0.0625))
+
+    assert observe.call_args_list[0].args[1:] == (10.125, 1, False)
+
+
+def test_the_queue_length_counts_queued_and_deferred_queries():
+    service = ScriptedService(ONE_TIER, VOTES)
+    (tier,) = service.core.tiers
+    tier.admission.is_adapting = True
+    tier.admission.last_excess_s = START_S
+    admission.set_limit(tier.admission, 6)
+
+    async def offer():
+        tier.offer([query_about(row) for row in range(9)])
+        return len(tier.queue), tier.queue_length
+
+    assert service.run(offer()) == (6, 9)
 
 
 def test_the_limit_adapts_to_the_latency_of_the_oldest_query_without_its_deferral():
@@ -222,7 +268,10 @@ def test_the_queue_learns_of_a_bulk_turn_that_timed_out(call_s, timeouts):
     assert on_timeout.call_count == timeouts
 
 
-@pytest.mark.parametrize(("slo_s", "starts_s"), [(0.9, [10, 10.125, 10.25, 10.375]), (1.0, [10, 10, 10.125, 10.125])])
+@pytest.mark.parametrize(
+    ("slo_s", "starts_s"),
+    [(0.9, [10, 10.125, 10.25, 10.375]), (1.0, [10, 10, 10.125, 10.125]), (1.25, [10, 10, 10.125, 10.125])],
+)
 def test_a_bulk_batch_waits_at_a_busy_replica_only_if_both_fit_into_a_quarter_of_the_slo(slo_s, starts_s):
     service = ScriptedService(ONE_TIER, VOTES, latency_s=slo_s)
 
@@ -269,6 +318,29 @@ def test_audits_wait_for_an_idle_replica():
     assert starts_of(service) == [(START_S, [0]), (10.125, [1])]
 
 
+@pytest.mark.parametrize(("batches", "start_s"), [(1, 10.0625), (2, 10.125), (3, 10.125)])
+def test_audits_wait_while_there_are_at_least_as_many_batches_as_replicas(batches, start_s):
+    service = ScriptedService(ONE_TIER, VOTES, planned={"replicas": 2})
+
+    async def audit():
+        await asyncio.sleep(0.0625)
+        await service.core.tiers[0].audit([query_about(99)])
+
+    service.run_together(*singles(service, 4 * batches), audit())
+
+    assert starts_of(service)[batches:] == [(start_s, [99])]
+
+
+def test_the_queries_of_a_bulk_request_that_expire_before_their_turn_fail_without_a_call():
+    service = ScriptedService(ONE_TIER, VOTES)
+    bulk = service.request(range(8, 28), after_s=0.0625, timeout_s=0.03125)
+
+    errors, *_ = service.run_together(bulk, *singles(service, 8))
+
+    assert [error.cause for error in errors] == ["client_timeout"] * 20
+    assert starts_of(service) == [(START_S, [0, 1, 2, 3]), (START_S, [4, 5, 6, 7])]
+
+
 def test_an_internal_error_reaches_the_audit_and_frees_its_slot():
     service = ScriptedService(ONE_TIER, VOTES)
     (tier,) = service.core.tiers
@@ -311,6 +383,30 @@ def test_a_staged_tier_carries_only_the_votes_that_it_needed(dispatch, carried, 
     assert answers.deciding_votes[0].answers.tolist() == [[2, 0, 1, carried]]
     assert service.calls[-1] == ("large", escalated_s, [0])
     assert not answers[0].degraded
+
+
+@pytest.mark.parametrize("position", [0, 1, 2, 3])
+@pytest.mark.parametrize(("carry", "wait_s"), [(0, 0.125), (1, 0.5)])
+def test_an_escalation_waits_for_a_slow_vote_only_if_a_later_tier_carries_it(position, carry, wait_s):
+    gates = [gate(f"gate-{number}") for number in range(position)]
+    voting = Tier(members=VOTERS, rule="vote", quorum=3)
+    cascade = Cascade(tiers=(*gates, voting, Tier(members=("large",), carry=carry)))
+    votes = dict.fromkeys(cascade.members, (unsure(0),)) | VOTES
+    service = ScriptedService(cascade, votes, call_s={"other": 0.5})
+
+    service.ask(0)
+
+    assert service.calls[-1] == ("large", START_S + position * 0.125 + wait_s, [0])
+
+
+def test_a_tier_that_only_receives_carried_votes_escalates_without_its_slow_vote():
+    voting = Tier(members=VOTERS, rule="vote", quorum=4, carry=1)
+    votes = VOTES | {"first": [unsure(0)], "other": [unsure(0)]}
+    service = ScriptedService(Cascade(tiers=(gate("first"), voting, LARGE)), votes, call_s={"other": 0.5})
+
+    service.ask(0)
+
+    assert service.calls[-1] == ("large", 10.25, [0])
 
 
 def test_a_staged_tier_asks_one_model_after_another_about_the_undecided_queries():
@@ -360,6 +456,17 @@ def test_a_deadline_decides_only_its_own_query_of_a_batch():
     assert outcomes == [("q1", "failed", "client_timeout"), ("q0", "ok", ""), ("q2", "ok", "")]
 
 
+@pytest.mark.parametrize(("timeout_s", "cause"), [(2.0, "client_timeout"), (math.inf, "model_slow:other")])
+def test_a_vote_that_is_overdue_is_blamed_on_the_client_only_if_it_has_set_a_deadline(timeout_s, cause):
+    cascade = Cascade(tiers=(Tier(members=VOTERS, dispatch="staged"),))
+    call_s = dict.fromkeys(VOTERS, 0.75)
+    service = ScriptedService(cascade, VOTES | {"other": [sure(1)]}, call_s, planned={"expected_busy_s": 0.75 / 4})
+
+    (answer,) = service.ask(0, timeout_s=timeout_s)
+
+    assert (answer.done_s, answer.voted, answer.cause) == (pytest.approx(12, abs=0.01), 2, cause)
+
+
 @pytest.mark.parametrize("dispatch", ["parallel", "staged"])
 @pytest.mark.parametrize("reduced_row", [0, 1, 2])
 def test_each_query_of_a_batch_follows_its_own_cascade_when_an_outage_begins(dispatch, reduced_row):
@@ -381,6 +488,24 @@ def test_each_query_of_a_batch_follows_its_own_cascade_when_an_outage_begins(dis
     assert outcomes == [(1, "other", False) if row == reduced_row else (2, "", False) for row in range(3)]
 
 
+@pytest.mark.parametrize("reduced_row", [0, 1])
+def test_a_voter_is_called_if_any_query_of_the_batch_still_follows_the_full_cascade(reduced_row):
+    def cascade_of(*members):
+        return Cascade(tiers=(gate("first"), Tier(members=members, rule="vote", quorum=len(members)), LARGE))
+
+    outage = VoterOutage(without=("other",), cascade=cascade_of("small", "middle"), escalated=0.3)
+    service = ScriptedService(cascade_of(*VOTERS), VOTES | dict.fromkeys(VOTERS, (sure(1),)), outages=[outage])
+
+    async def talk():
+        queries = [query_about(row, outage=outage if row == reduced_row else None) for row in range(2)]
+        service.core.tiers[1].offer(queries)
+        return [await query.result for query in queries]
+
+    outcomes = [(answer.tier, answer.agreed) for answer in service.run(talk())]
+
+    assert outcomes == [(1, 2) if row == reduced_row else (1, 3) for row in range(2)]
+
+
 @pytest.mark.parametrize(("settings", "probes"), [({}, [("small", START_S, [0])]), (DOCUMENTS, [])])
 def test_a_voter_that_is_down_is_probed_with_the_first_item_unless_that_is_large(settings, probes):
     outage = VoterOutage(without=("small",), cascade=ONE_TIER, escalated=1.0)
@@ -391,6 +516,34 @@ def test_a_voter_that_is_down_is_probed_with_the_first_item_unless_that_is_large
 
     assert [call for call in service.calls if call[0] == "small"] == probes
     assert [(answer.answer, answer.without, answer.votes) for answer in answers] == [(2, "small", "!>0|2:88")] * 2
+
+
+def test_each_voter_is_called_and_counted_once_while_one_of_them_is_down():
+    def cascade_of(*members):
+        return Cascade(tiers=(Tier(members=members, rule="vote", quorum=len(members)), LARGE))
+
+    demand = mock.Mock(spec=DemandMeter)
+    outage = VoterOutage(without=("middle",), cascade=cascade_of("small", "other"), escalated=0.3)
+    service = ScriptedService(cascade_of(*VOTERS), dict.fromkeys(VOTERS, (sure(1),)), outages=[outage], demand=demand)
+    service.core.outages.on_failure(["middle"], START_S, is_conclusive=True)
+
+    service.ask(0, 1)
+
+    assert sorted(service.calls) == [("middle", START_S, [0]), ("other", START_S, [0, 1]), ("small", START_S, [0, 1])]
+    assert sorted(call.args for call in demand.on_votes_requested.call_args_list) == [
+        (member, 2, 2.0) for member in sorted(VOTERS)
+    ]
+
+
+def test_a_tier_without_voters_escalates_at_once_although_the_next_would_carry_its_votes():
+    cascade = Cascade(tiers=(gate("small"), Tier(members=("large",), carry=1)))
+    outage = VoterOutage(without=("small",), cascade=ONE_TIER, escalated=1.0)
+    service = ScriptedService(cascade, VOTES, outages=[outage])
+    service.core.outages.on_failure(["small"], START_S, is_conclusive=True)
+
+    (answer,) = service.ask(0)
+
+    assert (answer.answer, answer.without, answer.degraded, answer.done_s) == (2, "small", False, 10.125)
 
 
 def test_a_query_keeps_its_cascade_if_a_voter_goes_down_after_its_first_tier():
