@@ -145,8 +145,7 @@ class RouterCore:
         except BaseException:
             # The client has disconnected, or the router has a bug. Nobody will read the other results.
             for query in queries:
-                if not query.result.cancel() and not query.result.cancelled():
-                    query.result.exception()  # Keeps asyncio from logging an exception that was never retrieved.
+                query.result.cancel()  # On a failed query, this keeps asyncio from logging the unread error.
             raise
 
         return self._collect_answers(queries)
