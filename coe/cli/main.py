@@ -137,7 +137,10 @@ def main() -> None:
             stream.reconfigure(errors="replace")  # not every terminal has every character
 
     code = run(sys.argv[1:])
-    gc.freeze()  # or else Python searches all imported modules for cycles as it exits
+
+    # Freezing spares the search for cycles at the exit. Triton, which torch loads, would list its objects as leaks.
+    if "triton" not in sys.modules:
+        gc.freeze()
     sys.exit(code)
 
 
