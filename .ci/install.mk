@@ -27,16 +27,18 @@ pin = $(shell grep -o '^$(1)==[^ ;]*' constraints.txt)
 	grep -v WARNING .venv/install.log; exit 1; }
 	@touch $@
 
-# Each of these installs the extra of its name, or EXTRAS. Modules that many processes import at once are precompiled.
+# Each of these installs the extra of its name, or EXTRAS, and with it those of INCLUDED.
+# Modules that many processes import at once are precompiled.
 .venv/demo-text: EXTRAS = transformers,students
 .venv/demo-images: EXTRAS = transformers
 .venv/test: EXTRAS = test-fast
+.venv/dev: INCLUDED = .venv/test .venv/demo
 .venv/demo .venv/demo-text .venv/demo-images .venv/dev: .venv/torch
 .venv/demo .venv/demo-text .venv/demo-images .venv/dev .venv/test: pyproject.toml .venv/uv
 	@echo "installing packages into .venv"
 	@$(INSTALL) --python $(BIN)/python -c constraints.txt -b constraints.txt -e '.[$(or $(EXTRAS),$(@F))]'
 	@PYTHONWARNINGS=ignore $(BIN)/python -m compileall -q -j 0 -x '/(pip|tests?|rllib|data|train|tune|_inductor|_dynamo)/' .venv/lib > /dev/null || true
-	@touch $@
+	@touch $@ $(INCLUDED)
 
 # timm needs torchvision, whose compiled operators from PyPI do not load with a CPU build of torch. Classifiers use none of them,
 # so this separate copy does not register them.

@@ -87,13 +87,18 @@ def ray_session(fleet_cluster: ClusterState) -> Iterator[str]:
 
 @pytest.hookimpl(trylast=True)
 def pytest_runtest_teardown(item: pytest.Item, nextitem: pytest.Item | None) -> None:
-    """Disconnect after the last test on the shared cluster. Later tests change the token that Ray's threads send."""
+    """Disconnect from the shared cluster after its last test, and stop it.
+
+    Later tests change the token that Ray's threads send, and an idle cluster takes an eighth of a core.
+    """
     is_last = nextitem is not None and "fleet_cluster" not in getattr(nextitem, "fixturenames", ())
     if is_last and "fleet_cluster" in getattr(item, "fixturenames", ()):
         import ray
 
         stop_long_polls()
         ray.shutdown()
+        if cluster := item.funcargs.get("fleet_cluster"):
+            local_cluster.down(Path(cluster.folder))
 
 
 @dataclass(frozen=True)
