@@ -96,6 +96,7 @@ def test_an_edited_credit_voids_the_certificate(ladder):
         verify_certificate(edited)
 
 
+@pytest.mark.slow
 def test_a_limited_class_has_a_bound_of_its_own_at_a_lower_level():
     cascades, certified = ladder_of("excess", max_class_loss={"class-0": 0.08})
     first = certified.rungs[0]
