@@ -198,14 +198,17 @@ def test_a_rung_that_misses_a_whole_class_is_dropped_whatever_its_bound(front, h
     assert (kept.cascade.tiers, kept.accuracy) == (gated(0.9).tiers, 0.99)
 
 
-def test_each_limited_class_shares_the_level_and_one_without_rows_has_no_bound_below_one(front, held_out):
-    limited = front.model_copy(update={"max_class_loss": {"right": 0.2, "wrong": 0.5}})
-    level = 0.05 * part_of_delta(1) / (2 * 3)
+@pytest.mark.parametrize(("limits", "bounds"), [({"wrong": 0.5}, 2), ({"right": 0.2, "wrong": 0.5}, 3)])
+def test_each_limited_class_shares_the_level_and_one_without_rows_has_no_bound_below_one(
+    front, held_out, limits, bounds
+):
+    limited = front.model_copy(update={"max_class_loss": limits})
+    level = 0.05 * part_of_delta(1) / (2 * bounds)
 
     strict, _ = certify_ladder(limited, [gated(0.9), gated(0.8)], held_out, 0.25, Looks()).rungs
 
     assert strict.bounds[0] == pytest.approx(beta.ppf(1 - level, 3, 198) / 0.1)
-    assert strict.bounds[2] == 1 / 0.5
+    assert strict.bounds[-1] == 1 / 0.5
     assert strict.cascade.certificate is None
 
 
