@@ -90,6 +90,15 @@ def test_partition_values_and_file_names_are_copied_as_they_are_written():
     assert output["_file"][-1] == "mode=train/zip=56789/day=2/000000_0"
 
 
+def test_asking_for_the_file_names_does_not_turn_an_id_into_an_input():
+    write_parts(Path("reviews"), ROWS)
+
+    output = score("reviews", ids=["_file"])
+
+    assert output["answer"] == ANSWERS
+    assert output["_file"][0] == "part-0.parquet"
+
+
 @pytest.mark.parametrize(
     ("first", "last", "expected"),
     [(7, 2**63 - 1, [7, 2**63 - 1]), (7, "007", ["7", "007"]), (7, 2**70 + 1, ["7", str(2**70 + 1)])],

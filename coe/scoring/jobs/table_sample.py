@@ -84,7 +84,7 @@ class TableSample:
 
         if self._names == (IMAGE_COLUMN,):
             return (IMAGE_COLUMN,)
-        return tuple(name for name in self._names if name and (name.strip().lower() in ITEM_IDS or names_id(name)))
+        return tuple(filter(_is_named_like_id, self._names))
 
     def possible_features(self) -> tuple[str, ...]:
         """Return the columns from which `infer_rows` chooses. No other column has to be read."""
@@ -243,6 +243,10 @@ class TableSample:
         label = data_settings(self._project).label or "label"
         if name.strip().lower() in (*ITEM_IDS, *CERTAIN, "split", label.lower()):
             return False
+
+        # `--id _file` does not say which of the table's own columns identify its rows.
+        if self.id_columns == (FILE_COLUMN,) and _is_named_like_id(name):
+            return False
         return name not in self.id_columns or name == IMAGE_COLUMN
 
     def _require_columns(self, names: Iterable[str], where: str, also: Sequence[str] = ()) -> tuple[str, ...]:
@@ -254,6 +258,10 @@ class TableSample:
             rule = f"names columns that {self._source.name} lacks"
             raise InvalidInput(Problem(where, rule, few(absent), f"it has {few(self._names)}"))
         return normalized
+
+
+def _is_named_like_id(name: str) -> bool:
+    return bool(name) and (name.strip().lower() in ITEM_IDS or names_id(name))
 
 
 def _complete_rows(table: Table) -> Table:
