@@ -136,7 +136,7 @@ class Operation:
         key = self.job.observations.fingerprint()
         if key not in self._targets:
             self._targets[key] = self.job.targets()
-        return {"measured_targets": self._targets[key]}
+        return {"member_targets": self._targets[key]}
 
     def _new_plan(self) -> Plan:
         observations = self.job.observations

@@ -44,7 +44,7 @@ def _request_key(request: PlanRequest) -> Hashable:
     """Return what differs between the requests of one project."""
     profiles = request.profiles.profiles
     speeds = tuple((p.error_factor, *((t.latency_p50_s, t.latency_p99_s) for t in p.timings)) for p in profiles)
-    return speeds, request.sample.items.tobytes(), tuple(request.measured_targets.items())
+    return speeds, request.sample.items.tobytes(), tuple(request.member_targets.items())
 
 
 def _memoized(function: Callable[..., Any], key_of: Callable[..., Hashable]) -> Any:

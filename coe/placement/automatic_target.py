@@ -67,7 +67,7 @@ def automatic_targets(request: PlanRequest, observations: Observations | None) -
     priced = replace(request.for_price_only(), load=request.load if request.scaling else None, progress=None)
     while targets := {member: target for member, target in sorted(targets.items()) if target > default}:
         try:
-            plan = schedule(replace(priced, measured_targets=targets))
+            plan = schedule(replace(priced, member_targets=targets))
         except Infeasible:
             return {}
 

@@ -160,7 +160,7 @@ class MonthSearch:
         """Yield each cascade in each cluster. The peak plan's is first, so it wins at about the same cost."""
         request = self.request
         if request.scaling is None:  # the evidence for a fixed fleet says nothing about bursts at low load
-            request = replace(request, measured_targets={})
+            request = replace(request, member_targets={})
 
         at_peak = {p.member: p.servers for p in peak_plan.placements if p.calls_deployment and p.servers}
         hosted = hosted_model_names(request.pool, request.prices)

@@ -8,6 +8,7 @@ from dataclasses import replace
 
 from coe.cascade.answer_profile import answer_profile
 from coe.cascade.class_probabilities import scales_for_workload
+from coe.cost.fees import hosted_model_names
 from coe.cost.money import SAME, monthly_invoice_usd
 from coe.errors import Infeasible
 from coe.placement.baseline import choose_baselines
@@ -155,8 +156,7 @@ def _peak_fleet(request: PlanRequest) -> tuple[PlanRequest, PlacedCandidate, Fle
 
 def _widened_fleets(request: PlanRequest) -> Iterator[tuple[PlanRequest, FleetResult]]:
     """Yield the request and its wider forms in order of preference, each with its cheapest fleet."""
-    pinned = replace(request, unwidened_utilization=request.workload.target_utilisation)
-    requests = [request, *(pinned.with_workload(target_utilisation=target) for target in _pinned_targets(request))]
+    requests = [request, *(_with_pinned_target(request, target) for target in _pinned_targets(request))]
 
     for widened in requests:
         yield widened, cheapest_fleet(widened, frees_gpus=True)
@@ -187,6 +187,21 @@ def _pinned_targets(request: PlanRequest) -> list[float]:
     if has_target_from_trace(request):
         targets.update(TARGETS)
     return sorted(target for target in targets if target > request.workload.target_utilisation)
+
+
+def _with_pinned_target(request: PlanRequest, target: float) -> PlanRequest:
+    """Return the request with a higher target utilization for fixed numbers of replicas. Other models keep theirs."""
+    own_target = request.workload.target_utilisation
+    widened = replace(request.with_workload(target_utilisation=target), unwidened_utilization=own_target)
+
+    # The month is planned again at the autoscaler's target, which is the same for all models.
+    if has_target_from_trace(request) or (request.scaling is not None and request.scaling.target_utilization):
+        return widened
+
+    members = {member for cascade in request.cascades for member in cascade.members}
+    fixed = {pin.member for pin in request.pins if pin.replicas}
+    hosted = hosted_model_names(request.pool, request.prices)
+    return replace(widened, member_targets=dict.fromkeys(sorted(members.difference(fixed, hosted)), own_target))
 
 
 def _peak_plan(request: PlanRequest, best: PlacedCandidate, fleet: FleetResult) -> Plan:

@@ -93,7 +93,7 @@ def baseline_inputs(plan: Plan, request: PlanRequest) -> BaselineInputs | None:
         workload=request.workload,
         lengths=() if sizes is None else tuple(sizes.lengths.tolist()),
         tokens=tuple(sizes.tokens[name].tolist()) if sizes is not None and name in sizes.tokens else (),
-        measured_targets=dict(request.measured_targets),
+        measured_targets=dict(request.member_targets),
         load_per_s=() if request.load is None else tuple(request.load.rate_per_s.tolist()),
         bin_s=None if request.load is None else request.load.bin_s,
         scaling={} if request.scaling is None else _given_settings(request.scaling),
@@ -137,7 +137,7 @@ def solve_baseline(inputs: BaselineInputs, plan: Plan, usage: Usage, load_per_s:
         inputs.prices,
         inputs.workload.model_copy(update=changes),
         cascades=(single_model_cascade(name),),
-        measured_targets=inputs.measured_targets,
+        member_targets=inputs.measured_targets,
     )
 
     single = cheapest_single_model(request, [name])

@@ -120,7 +120,7 @@ class _Search:
 
         # A measured target holds only for the device that was measured.
         default = inputs.workload.target_utilisation
-        self._own_target = min(default, plan.workload.target_utilisation) if inputs.measured_targets else None
+        self._own_target = min(default, plan.workload.target_utilisation) if inputs.member_targets else None
 
     def cheapest(self, earlier: Sequence[Standby]) -> Standby | None:
         """Return the best candidate that meets the SLO, or None if there is none."""

@@ -347,7 +347,7 @@ def test_an_autoscaled_fleet_and_its_baseline_follow_the_same_evidence(planned):
 
     targets = automatic_targets(request, Observations(timings=timings, observed_rows="rows"))
     default = schedule(request)
-    measured = schedule(replace(request, measured_targets=targets))
+    measured = schedule(replace(request, member_targets=targets))
 
     by_model = {p.member: Sizing.of(measured, p, Scaling()).utilization for p in measured.placements}
     assert by_model == {"small": 0.6, "large": targets["large"]}
@@ -365,7 +365,7 @@ def test_a_burst_in_a_quiet_hour_strains_only_an_autoscaled_fleet(planned):
 
 def test_a_plan_holds_each_model_to_its_own_target(planned):
     def utilization_of_large(targets):
-        return schedule(replace(request_of(planned), measured_targets=targets)).placements[-1].utilisation
+        return schedule(replace(request_of(planned), member_targets=targets)).placements[-1].utilisation
 
     assert utilization_of_large({"small": 0.82}) <= 0.6 < utilization_of_large({"large": 0.82}) <= 0.82
 

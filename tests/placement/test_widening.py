@@ -58,6 +58,17 @@ def test_only_higher_targets_are_tried_and_only_for_fixed_numbers_of_replicas(mo
         chosen(monkeypatch, replace(REQUEST, pins=(Pin("large", frozenset(["t4-node"])),)), [None, fleet()])
 
 
+def test_a_fixed_number_of_replicas_raises_only_its_own_target():
+    free = replace(REQUEST, has_reasons=False).with_workload(rate_per_s=240, latency_s=5)
+    pin = Pin("small", frozenset(["t4-node"]), replicas=1, share=1.0, batch_size=1)
+
+    small, large = scheduler.schedule(replace(free, pins=(pin,))).placements
+
+    assert 0.6 < small.utilisation <= 0.8
+    assert large.replicas == 5  # four would be 70% busy
+    assert large.target_utilization == 0.6
+
+
 @pytest.mark.parametrize("routers", [10, 11])
 def test_an_unlisted_type_is_rented_only_for_more_routers_than_the_listed_nodes_hold(monkeypatch, routers):
     extended = replace(REQUEST, name="with a type for routers")

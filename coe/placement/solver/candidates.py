@@ -60,8 +60,8 @@ class PlanningInputs:
     """By a cascade's tiers, the voters that need no spare replica; see `coe.placement.spare_voters`."""
     covers_shared_nodes: bool = False
     """Whether such a voter may leave room on its node for other models."""
-    measured_targets: Mapping[str, float] = field(default_factory=dict)
-    """The models whose measurements allow a higher target utilization; see `coe.placement.automatic_target`."""
+    member_targets: Mapping[str, float] = field(default_factory=dict)
+    """The models with a target utilization of their own; see `coe.placement.automatic_target` and `schedule`."""
 
 
 class Acceptance(NamedTuple):
@@ -232,8 +232,8 @@ def _problems_with(
     inputs = replace(inputs, profiles=with_shared_batch_sizes(leads, profiles, inputs.prices, inputs.pins))
     utilization = inputs.model_utilization or inputs.workload.target_utilisation
     targets = {
-        lead: min(inputs.measured_targets.get(member, utilization) for member in groups.get(lead, (lead,)))
-        for lead in (leads.members if inputs.measured_targets else ())
+        lead: min(inputs.member_targets.get(member, utilization) for member in groups.get(lead, (lead,)))
+        for lead in (leads.members if inputs.member_targets else ())
     }
     utilization = max(targets.values(), default=utilization)
 

@@ -167,7 +167,7 @@ class Plans:
 
         choose = partial(automatic_targets, request, observations)
         targets = stored_advice(self.project, "automatic-target", Targets, request, choose, observations)
-        return replace(request, measured_targets=targets)
+        return replace(request, member_targets=targets)
 
     def observed_rows(self) -> str:
         """Return `Observations.observed_rows`, unless the data has changed since."""
@@ -305,8 +305,8 @@ class Plans:
             inputs[EXPLICIT_CASCADE] = digest(self.project.file.cascade)
         if (baseline_profiles := self.timings.baseline_profiles()) is not None:
             inputs["timings of the baseline"] = baseline_profiles.fingerprint()
-        if request.measured_targets:
-            inputs[AUTOMATIC_TARGET] = describe_targets(request.measured_targets)
+        if request.member_targets:
+            inputs[AUTOMATIC_TARGET] = describe_targets(request.member_targets)
         if request.pins:
             inputs["placement"] = digest(self.project.file.placement)
         if (observations := self._observations()) is not None:
