@@ -1,7 +1,8 @@
 """List what an upgrade changes: exit codes, prices, JSON fields, HTTP statuses, pickles, and the files for a cluster.
 
 The latest release runs its own examples and journeys. The checkout repeats each command in the same folder, on the
-files that the release had before it, and loads the release's pickles. The exit code is 1 if there is a difference.
+files that the release had before it, and loads the release's pickles. The exit code is 1 if there is a difference that
+`intended.py` does not explain.
 """
 
 from __future__ import annotations
@@ -21,6 +22,7 @@ from functools import partial
 from pathlib import Path
 
 from comparison import Comparison
+from intended import reason_for
 from pickles import compare_pickles
 from released import Scenario, example_scenarios, journey_scenarios
 from service import compare_service
@@ -52,11 +54,12 @@ def main() -> int:
             failures = sum(not _run(scenario) for scenario in selected)
 
     _print_differences(comparison)
+    unintended = sum(reason_for(line, places) is None for line, places in comparison.places.items())
     print(
-        f"{RELEASE} -> checkout: {comparison.commands} commands, "
-        f"{len(comparison.places)} differences, {failures} scenarios did not finish"
+        f"{RELEASE} -> checkout: {comparison.commands} commands, {len(comparison.places)} differences, "
+        f"{unintended} of them unintended, {failures} scenarios did not finish"
     )
-    return int(bool(comparison.places or failures or not selected))
+    return int(bool(unintended or failures or not selected))
 
 
 def _parse_arguments() -> argparse.Namespace:
@@ -103,10 +106,11 @@ def _run(scenario: Scenario) -> bool:
 
 
 def _print_differences(comparison: Comparison) -> None:
-    """Print each difference with its first place."""
+    """Print each difference with its first place and its reason."""
     for line, places in sorted(comparison.places.items()):
         more = f" (and {len(places) - 1} more)" if len(places) > 1 else ""
         print(f"\n{line}\n    in {places[0]}{more}")
+        print(f"    {reason_for(line, places) or 'UNINTENDED'}")
     print()
 
 

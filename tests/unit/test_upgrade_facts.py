@@ -9,6 +9,7 @@ from types import SimpleNamespace
 import pytest
 
 facts = SimpleNamespace(**runpy.run_path(str(Path(__file__).parents[2] / ".ci/upgrade/facts.py")))
+reason_for = runpy.run_path(str(Path(__file__).parents[2] / ".ci/upgrade/intended.py"))["reason_for"]
 
 PLAN = {"cost": {"usd": 1.5, "note": None}, "placements": [{"member": "left"}, {"member": "right"}]}
 
@@ -51,3 +52,17 @@ def test_a_lost_field_is_listed_even_if_its_name_has_dots():
 
 def test_another_exit_code_hides_its_consequences():
     assert facts.differences({"exit code": "0", "field .": "object"}, {"exit code": "2"}) == ["exit code: 0 -> 2"]
+
+
+def test_an_intended_difference_does_not_excuse_the_same_one_elsewhere():
+    retired = "defaults.md: coe plan --what-if defaults=2 is not a known key"
+
+    assert reason_for("exit code: 0 -> 2", [retired])
+    assert reason_for("exit code: 0 -> 2", [retired, "load.md: coe check"]) is None
+
+
+def test_a_self_check_may_become_readable_only_without_data():
+    readable = "file project/coe-self-check/large.json: private -> readable by all"
+
+    assert reason_for(readable, ["photos: coe plan --write cluster"])
+    assert reason_for(f"{readable}, with data", ["photos: coe plan --write cluster"]) is None
