@@ -79,8 +79,11 @@ class Service:
                 if f"--temp-dir={self.cluster.folder}/" in " ".join(node.info["cmdline"] or ()):
                     pids |= {child.pid for child in node.children(recursive=True)}
 
-        titles = {p.pid: " ".join(p.info["cmdline"] or ()) for p in psutil.process_iter(["cmdline"])}
-        return {pid for pid in pids if f"ServeReplica:elastic:{model}@" in titles.get(pid, "")}
+        # A title is incomplete while Ray rewrites it, so each is read several times.
+        titles = [
+            (p.pid, " ".join(p.info["cmdline"] or ())) for _ in range(3) for p in psutil.process_iter(["cmdline"])
+        ]
+        return {pid for pid, title in titles if pid in pids and f"ServeReplica:elastic:{model}@" in title}
 
     def change_model(self, model):
         with (self.folder / f"{model}.py").open("a") as file:
@@ -109,7 +112,11 @@ def service(tmp_path_factory):
     settings = PROJECT | {
         "models": {"small": "small:small", "large": "large:large"},
         "timings": PROJECT["timings"] | {"small": {"T4": {1: "5 ms"}}},
-        "service": {"port": port, "scaling": SCALING | {"upscale_delay_s": 600, "peak_window_s": 600}},
+        "service": {
+            "port": port,
+            "scaling": SCALING | {"upscale_delay_s": 600, "peak_window_s": 600},
+            "self_check": "rows",  # a folder with synthetic inputs would replace the replicas that hold rows
+        },
     }
     (folder / "coe.yaml").write_text(yaml.safe_dump(settings))
     write_cluster_files(coe.open(folder), folder / "cluster")
@@ -172,7 +179,8 @@ def test_a_model_whose_node_group_is_full_restarts_in_place(service):
 def test_the_config_for_kuberay_runs_only_once_it_has_the_planned_replicas(service):
     service.cluster.output("coe", "down", cwd=service.folder)
     path = service.folder / "coe.yaml"
-    path.write_text(path.read_text().replace("service:\n", "service:\n  access: {anyone: true}\n"))
+    for_pods = "service:\n  access: {anyone: true}\n  kubernetes: {ledger_volume: null}\n"
+    path.write_text(path.read_text().replace("service:\n", for_pods))
     service.cluster.output("coe", "plan", "--write", "cluster", cwd=service.folder)
 
     spec = yaml.safe_load((service.folder / "cluster/rayservice.yaml").read_text())["spec"]

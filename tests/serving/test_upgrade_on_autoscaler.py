@@ -82,7 +82,12 @@ def new_cluster(folder, machines, scaling, retry_s=600):
         "timings": {"small": {"T4": {1: "5 ms"}}, "large": {"L4": timing, "A10G": timing, "core": {1: "60 s"}}},
         "placement": {"small": PROJECT["placement"]["small"]},
         "promise": PROJECT["promise"] | {"p99": "10 s", "load": "7/s"},
-        "service": {"port": port, "access": {"anyone": True}, "scaling": SCALING | {"node_start_s": 600} | scaling},
+        "service": {
+            "port": port,
+            "access": {"anyone": True},
+            "kubernetes": {"ledger_volume": None},
+            "scaling": SCALING | {"node_start_s": 600} | scaling,
+        },
     }
     (folder / "coe.yaml").write_text(yaml.safe_dump(settings))
     write_cluster_files(coe.open(folder), folder / "cluster")
