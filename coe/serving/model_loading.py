@@ -13,7 +13,7 @@ from coe.cost.capacity import decoding_threads
 from coe.cost.machines import HERE
 from coe.errors import Unavailable
 from coe.members.base import Checked, blank_batch, make_runner
-from coe.members.checks.self_check import FailedSelfCheck, UnreadableSample, run_self_check, sample_file
+from coe.members.checks.self_check import NODE_REMEDY, FailedSelfCheck, UnreadableSample, run_self_check, sample_file
 from coe.members.devices.assignment import CPU, Device, is_out_of_memory, own_code_problem, placed_on, unusable
 from coe.members.devices.host_memory import release_freed_memory
 from coe.serving.batch_executor import error_line, is_gpu_error
@@ -136,9 +136,7 @@ def _run_self_check(runner: Checked, pool: Pool, placement: Placement, base_dir:
         difference = run_self_check(pool.member(placement.member), runner.ask, Path(base_dir or "."), on_gpu=on_gpu)
     except FailedSelfCheck as error:
         raise Unavailable(
-            f"{placement.member} failed its self-check on {placement.node_type}, so it does not start: {error}. "
-            "Compare the node's package versions with yours, or use another instance type. To serve it as it is, write "
-            "`service: {self_check: false}`"
+            f"{placement.member} failed its self-check on {placement.node_type}, so it does not start: {error}"
         ) from None
     except UnreadableSample as error:
         alert = f"{placement.member} could not run its self-check on {placement.node_type}: {error}."
@@ -147,7 +145,7 @@ def _run_self_check(runner: Checked, pool: Pool, placement: Placement, base_dir:
             return ""
         alert = (
             f"{placement.member} failed its self-check on {placement.node_type}: {difference}. The accuracy guarantee "
-            "may not hold there. Compare the node's package versions with yours, or use another instance type."
+            f"may not hold there. {NODE_REMEDY}"
         )
 
     log.warning("%s", alert)

@@ -33,15 +33,22 @@ def large(x):
     return scores(x[:, 0])
 """
 DEPLOY_UNSEEN_MODEL = """
-import coe, pytest
+import coe, pathlib, pytest
 from coe.members.interface import Runner
 
 Runner.is_too_large = lambda self: True
 project = coe.open(".")
 assert "rests on the log" in " ".join(str(project.check()).split())
 try:
-    with pytest.raises(coe.Unavailable, match="must be a log of large"):
+    with pytest.raises(coe.Unavailable, match="does not start: .* remove `answers`") as refusal:
         project.up(local=True)
+    assert "self_check" not in str(refusal.value)
+
+    # Without a self-check the replica starts, and the command compares it.
+    path = pathlib.Path("coe.yaml")
+    path.write_text(path.read_text().replace("service:", "service:\\n  self_check: false"))
+    with pytest.raises(coe.Unavailable, match="must be a log of large"):
+        coe.open(".").up(local=True)
 finally:
     project.down()
 """

@@ -21,6 +21,7 @@ NOISE = 0.01
 """The share of the rows on which the same model may differ in another engine or precision."""
 MAX_SCORE_CHANGE = 0.1
 FALSE_ALARM = 0.001
+WRONG_LOG_REMEDY = "check its revision, prompt and classes, or remove `answers` to run it on all rows"
 
 
 @dataclass(frozen=True)

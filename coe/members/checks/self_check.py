@@ -18,7 +18,7 @@ import numpy as np
 
 from coe.errors import InvalidInput, check_version
 from coe.members.base import Batch, BatchReply
-from coe.members.checks.logged_answers import compare_with_log
+from coe.members.checks.logged_answers import WRONG_LOG_REMEDY, compare_with_log
 from coe.members.checks.output_changes import count_labels, output_changes
 from coe.members.predict import answered
 from coe.types import IntArray, Member, Probabilities
@@ -40,6 +40,7 @@ DECIMALS = 4
 """Stored probabilities are rounded, so that their last bits rarely change a package and restart its replicas."""
 MAX_CHECK_S = 10.0
 """The time after which a slow model skips the remaining rows."""
+NODE_REMEDY = "Compare the node's package versions with yours, or use another instance type."
 
 _READ_ERRORS = (InvalidInput, OSError, ValueError, LookupError, TypeError, AttributeError)
 
@@ -134,7 +135,7 @@ class UnreadableSample(Exception):
 
 
 class FailedSelfCheck(Exception):
-    """A model changes answers of which it was confident, so it must not serve. The message quotes no row."""
+    """A model changes answers of which it was confident, so it must not serve. The message has a remedy, and no row."""
 
 
 def sample_file(model: str) -> str:
@@ -192,7 +193,7 @@ def run_self_check(member: Member, predict: Predict, folder: Path, *, on_gpu: bo
         if member.logged:
             comparison = compare_with_log(lambda rows: predict(rows).probs, sample.rows, sample.probs, batch_rows=1)
             if comparison.is_refuted:
-                raise FailedSelfCheck(f"it {comparison}, so the certificate does not hold")
+                raise FailedSelfCheck(f"it {comparison}, so the certificate does not hold; {WRONG_LOG_REMEDY}")
             return ""
         return _compare(sample, predict, tolerance(member, on_gpu=on_gpu) + sample.batch_noise, count_labels(member))
     except FailedSelfCheck:
@@ -249,5 +250,7 @@ def _compare(sample: CheckSample, predict: Predict, max_change: float, n_labels:
     is_confident_change = np.logical_and(is_changed, np.array(changes) > max(max_change, CONFIDENT_CHANGE))
     has_probabilities = not np.isin(sample.probs, (0, 1)).all()
     if is_confident_change.mean() > (0 if has_probabilities else MAX_CHANGED_SHARE):
-        raise FailedSelfCheck(difference)
+        raise FailedSelfCheck(
+            f"{difference}. {NODE_REMEDY} To serve it as it is, write `service: {{self_check: false}}`"
+        )
     return difference

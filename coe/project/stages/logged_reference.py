@@ -14,7 +14,13 @@ from coe.io.data.dataset import DataSet, content_hashes
 from coe.io.data.labels import listed, spelled
 from coe.io.storage.versioned import read_fields, write_fields
 from coe.members.base import Batch, BatchReply, Checked, make_runner
-from coe.members.checks.logged_answers import BATCH_ROWS, LogComparison, compare_with_log, compared_rows
+from coe.members.checks.logged_answers import (
+    BATCH_ROWS,
+    WRONG_LOG_REMEDY,
+    LogComparison,
+    compare_with_log,
+    compared_rows,
+)
 from coe.members.code import fingerprint
 from coe.members.devices.assignment import using_all_cores
 from coe.members.predict import answered
@@ -217,8 +223,7 @@ class LoggedReference:
 
     def _require_match(self, comparison: LogComparison) -> None:
         if comparison.is_refuted:
-            remedy = "check its revision, prompt and classes, or remove `answers` to run it on all rows"
-            raise self._invalid(f"must be a log of {self._member.name}, which {comparison}", remedy=remedy)
+            raise self._invalid(f"must be a log of {self._member.name}, which {comparison}", remedy=WRONG_LOG_REMEDY)
 
     # --- Reading ------------------------------------------------------------------------------------------------------
 
