@@ -5,6 +5,7 @@ from __future__ import annotations
 import json
 import os
 import time
+import zlib
 from contextlib import contextmanager
 
 import httpx
@@ -25,10 +26,10 @@ SERVE_RUN = ("serve", "run", "--non-blocking", "coe.serve:app")
 
 
 def install_driver(folder, gpu, count):
-    """Write a node's `nvidia-smi`, and return the PATH that has it."""
+    """Write a node's `nvidia-smi`, and return the PATH that has it. Equal UUIDs would mean time-sliced GPUs."""
     folder.mkdir(parents=True, exist_ok=True)
     with pytest.MonkeyPatch.context() as patch:
-        install_gpus(folder, patch, [(gpu.name, gpu.memory_mib)] * count)
+        install_gpus(folder, patch, [(gpu.name, gpu.memory_mib)] * count, host=f"{zlib.crc32(bytes(folder)):x}")
         return os.environ["PATH"]
 
 
@@ -42,10 +43,10 @@ def running(groups, folder):
     options = [*resources(head), "--include-dashboard=false"]
     with stock_cluster(head_options=options, is_simulated=False, settings=LEAN) as cluster:
         for group in workers:
-            path = install_driver(folder / group.machine, group.gpu, group.gpus)
-            host = StockCluster(cluster.environment | {"PATH": path})
             gpus = [f"--num-gpus={group.gpus}", f"--labels={ACCELERATOR_LABEL}={group.gpu.label}"]
-            for _ in range(group.count):
+            for number in range(group.count):
+                path = install_driver(folder / group.machine / str(number), group.gpu, group.gpus)
+                host = StockCluster(cluster.environment | {"PATH": path})
                 host.output(*START_NODE, f"--address={cluster.address}", *resources(group), *gpus)
         yield cluster
 
@@ -95,7 +96,7 @@ def test_nodes_are_asked_once_and_a_replica_on_another_gpu_is_reported(tmp_path)
 
     with running(groups, tmp_path) as cluster:
         cluster.output("coe", "check", cwd=folder)
-        install_driver(tmp_path / "aws/p4de.24xlarge", A100_40, 8)  # if asked again, the node would no longer match
+        install_driver(tmp_path / "aws/p4de.24xlarge/0", A100_40, 8)  # if asked again, the node would no longer match
 
         cluster.output(*SERVE_RUN, cwd=folder)
         report = report_after_queries(cluster, folder, port, awaits="A100-40GB instead of the planned A100-80GB")
