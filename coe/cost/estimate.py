@@ -63,6 +63,8 @@ TIMED_ON_ONE_CORE = "timed on one core of"
 """The beginning of the `source` of every profile that is made from `CoreTimes`."""
 PROCESS_GIB = 0.3
 """Memory of its machine that a replica's process takes beside a model on a CPU."""
+TORCH_GIB = 0.3
+"""The further memory of a process that imports torch and transformers, with torch's default build for CUDA."""
 
 
 @dataclass(frozen=True)
@@ -119,6 +121,8 @@ class CoreTimes(ExtendedModel):
     """By batch size, the passes of a batch on a GPU, each in items' worth of `work`. None for one pass without padding."""
     by_size: WorkBySize | None = None
     """How the times depend on an item's size; None if all rows have about the same size, or if it was not examined."""
+    imports_torch: bool = False
+    """Whether the model's runner imports torch, whose memory `memory_gib` leaves out."""
     is_counted_only: bool = False
     """Whether the model never ran. `seconds` is then a rough guess, and only GPUs get a profile."""
 
@@ -129,6 +133,7 @@ class CoreTimes(ExtendedModel):
         "step_shares",
         "gpu_passes",
         "by_size",
+        "imports_torch",
         "is_counted_only",
     )
 
@@ -191,7 +196,7 @@ def estimated(times: CoreTimes, offer: Offer, speed: Speed, date: str) -> Profil
         cores /= VNNI_SPEEDUP
     wait_s, slowest = times.wait_s or {}, times.slowest or {}
     seconds = {n: speed.call_s + core_s / cores + wait_s.get(n, 0.0) for n, core_s in sorted(times.seconds.items())}
-    beside = 0.0 if offer.accelerators_per_node else PROCESS_GIB
+    beside = 0.0 if offer.accelerators_per_node else PROCESS_GIB + (TORCH_GIB if times.imports_torch else 0.0)
     profile = Profile(
         member=times.member,
         accelerator=offer.accelerator,

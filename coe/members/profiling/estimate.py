@@ -247,6 +247,7 @@ def core_times(
         precision=runner.inner.variant.precision,
         engine=runner.inner.variant.engine if uses_gpu else "torch",
         used_vnni=uses_vnni(member, folder),
+        imports_torch="torch" in member.traits.libraries,
         work=work,
         by_size=by_size,
         **on_gpus,
