@@ -58,8 +58,11 @@ log = logging.getLogger("coe.member")
 GIB = 2**30
 MAX_LOCAL_PARAMETERS = 10**9
 """A larger model is not loaded for planning if its answers are logged."""
-TOLERANCE = {"float32": 0.001, "float16": 0.05, "bfloat16": 0.05}
-"""The most by which a probability may differ from that of the pipeline, which computes in float32."""
+TOLERANCE = {"float32": 0.001, "float16": 0.05, "bfloat16": 0.1}
+"""The most by which a probability may differ from that of the pipeline, which computes in float32.
+
+Logits from 16 to 32 have steps of 1/8 in bfloat16. One step in each of two logits moves a probability by up to 0.0625.
+"""
 
 
 class TransformersRunner(Runner):
