@@ -82,6 +82,18 @@ def test_an_estimate_says_so_and_its_p99_holds_the_error() -> None:
     assert found.timings[0].latency_p50_s == pytest.approx(0.002 + 0.1 / 50)
 
 
+def test_torch_takes_main_memory_beside_a_model_but_none_on_its_gpu():
+    plain = times(0.1)
+    with_torch = plain.model_copy(update={"imports_torch": True})
+    cpus, t4 = offers(["aws/c7i.xlarge"]).offers[0], MACHINES.offer("g4dn.xlarge")
+
+    def memory_gib(core_times, offer):
+        return estimated(core_times, offer, speed_of(offer), "2026-12-01").memory_gib
+
+    assert memory_gib(with_torch, cpus) > plain.memory_gib + 0.48  # a small transformer's process, as measured
+    assert memory_gib(with_torch, t4) == memory_gib(plain, t4)
+
+
 @pytest.mark.parametrize("prices", [MACHINES, laptop().prices], ids=["rented", "simulated"])
 def test_a_cpu_only_model_has_no_profile_on_a_gpu(prices: Prices) -> None:
     gpus = {offer.accelerator for offer in prices.offers if offer.accelerators_per_node}
