@@ -37,7 +37,7 @@ machines: [aws/c7i.large]
 cascade: [{ask: [small], answer_if: confidence >= 0.9}, large]
 promise: {differs: at most 5% from large, p99: 5 s, load: 5/s}
 timings: {small: {core: {1: 0.2 ms}}, large: {core: {1: 20 ms}}}
-service: {port: PORT}
+service: {port: PORT, degraded: answer}
 """
 
 

@@ -17,8 +17,10 @@ pytestmark = [pytest.mark.serving, pytest.mark.long]
 @pytest.fixture
 def clusters():
     options = ["--num-cpus=8", f"--labels={NODE_TYPE_LABEL}=box"]
-    with stock_cluster(head_options=options) as first, stock_cluster(head_options=options) as second:
-        yield first, second
+    with stock_cluster(head_options=options) as first:
+        same_user = {"HOME": first.environment["HOME"]}  # one token opens both clusters
+        with stock_cluster(head_options=options, settings=same_user) as second:
+            yield first, second
 
 
 @pytest.fixture
