@@ -32,7 +32,9 @@ import os, time
 import models
 
 def large(rows):
-    time.sleep(0.5 if os.path.exists({flag!r}) else 0)
+    while os.path.exists({loading_flag!r}):
+        time.sleep(0.1)
+    time.sleep(0.5 if os.path.exists({slow_flag!r}) else 0)
     return models.large(rows)
 """
 
@@ -48,16 +50,18 @@ class TimedClient(Client):
 
 
 class Service:
-    """A project whose large model has one replica, and can be slowed down."""
+    """A project whose large model has one replica, and can be slowed down or kept from starting."""
 
     def __init__(self, folder):
         self.folder = folder
         self.port = free_port()
         self.url = f"http://127.0.0.1:{self.port}"
         self.slow_flag = folder / "is-slow"
+        self.loading_flag = folder / "is-loading"
 
         write_project(folder, self.port)
-        (folder / "slowed.py").write_text(SLOW_MODEL.format(flag=str(self.slow_flag)))
+        source = SLOW_MODEL.format(slow_flag=str(self.slow_flag), loading_flag=str(self.loading_flag))
+        (folder / "slowed.py").write_text(source)
 
     def write_files(self, max_replicas):
         """Write the project and its cluster files, and return the head and the worker groups."""
@@ -126,9 +130,12 @@ def test_the_loss_of_the_only_large_node_rejects_only_hard_queries(deployed):
     with service.traffic("lost node") as outcomes:
         time.sleep(3)
         kill(*cluster.workers())
+        service.loading_flag.touch()  # A quick replacement would answer the queries that wait for it.
 
         # `get` raises unless the service stays ready.
         wait_for(lambda: service.get("/readyz").json()["missing"], cluster, "the loss")
+        wait_for(lambda: service.alert("failed_queries"), cluster, "the rejections")
+        service.loading_flag.unlink()
         wait_for(lambda: not service.get("/readyz").json()["missing"], cluster, "the new replica")
 
     assert outcomes.keys() - {("hard", "late")} == {("easy", "right"), ("hard", "right"), ("hard", "HTTP 503")}
