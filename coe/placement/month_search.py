@@ -40,9 +40,10 @@ from coe.placement.solver.candidates import Candidate, PlacedCandidate, build_ca
 from coe.placement.solver.check import latency_faults
 from coe.placement.solver.fitted_shares import with_equal_parts
 from coe.placement.solver.hosted import with_application_replicas
-from coe.placement.solver.pins import Pins
+from coe.placement.solver.pins import Pins, has_fixed_split
 from coe.placement.solver.plan_builder import build_plan
 from coe.placement.solver.problem import can_run
+from coe.placement.solver.routers import can_run_router
 from coe.router.scaling import node_bounds, paid_nodes, replica_bounds
 from coe.types import Cascade, Plan, RouterPlacement, Scaling
 from coe.types.loads import Headroom, LoadCurve
@@ -121,6 +122,9 @@ class MonthSearch:
         if self.load.kind == "constant" and not overrides_floor:
             return peak
 
+        if has_fixed_split(self.request.pins):
+            peak = self._with_best_router(peak, peak_plan)
+
         candidates = list(self._candidates(peak_plan))
         if can_choose_headroom(peak_plan, self.load, self.scaling, self.request.profiles):
             return self._best_for_trace(candidates, peak)
@@ -155,6 +159,26 @@ class MonthSearch:
 
         self.priced.append(self._option(plan))
         return self.priced[-1]
+
+    def _with_best_router(self, best: Option, peak_plan: Plan) -> Option:
+        """Try the routers on the plan's other instance types, as the layouts do unless a split is fixed.
+
+        The choice is often a tie at the peak, but the routers' node is never released.
+        """
+        request = self.request
+        if request.workload.router_node_type is not None:
+            return best
+
+        for offer in (peak_plan.offer(nodes.node_type) for nodes in peak_plan.nodes):
+            if offer.node_type == peak_plan.router.node_type or not can_run_router(offer, request.workload):
+                continue
+
+            search = replace(self, request=request.with_workload(router_node_type=offer.node_type))
+            plan = cheapest_plan(search.request)
+            if plan is not None and (option := search._peak_option(plan)).beats(best):
+                workload = option.plan.workload.model_copy(update={"router_node_type": None})
+                best = replace(option, plan=option.plan.model_copy(update={"workload": workload}))
+        return best
 
     def _candidates(self, peak_plan: Plan) -> Iterator[Candidate]:
         """Yield each cascade in each cluster. The peak plan's is first, so it wins at about the same cost."""

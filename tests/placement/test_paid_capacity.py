@@ -11,7 +11,7 @@ from coe.errors import InvalidInput
 from coe.placement.simulator.month import running_replicas
 from coe.project.keys.placement_key import plan_as_yaml
 from coe.router.fleet import Fleet, FleetPolicy, Reading
-from coe.router.scaling import replica_bounds, whole_work_per_query_s, work_per_query_s
+from coe.router.scaling import node_bounds, replica_bounds, whole_work_per_query_s, work_per_query_s
 from coe.types import Plan, Scaling
 
 pytestmark = pytest.mark.slow
@@ -132,6 +132,27 @@ def test_a_pasted_plan_keeps_the_overflow_beyond_a_quota_and_its_month(tmp_path)
 
     assert [p.node_type for p in kept.placements if p.is_overflow] == ["g6.2xlarge"]
     assert monthly(kept).usd == pytest.approx(monthly(plan).usd)
+
+
+def test_the_router_of_a_fixed_split_does_not_keep_an_overflow_node_running(tmp_path):
+    base = {"machine": "aws/c7i.xlarge", "replicas": 5, "share": 0.5}
+    overflow = {"machine": "aws/c7i.large", "replicas": 14, "share": 0.5, "overflow": True}
+    write_project(
+        tmp_path,
+        {"large": 0.05},
+        timings={"large": {"core": {1: "100 ms"}}},
+        cascade=["large"],
+        machines=["aws/c7i.large", "aws/c7i.xlarge"],
+        placement={"large": [base, overflow]},
+        promise={"accuracy": "within 2% of large", "p99": "10 s", "load": {"mean": "12/s", "peak": "35/s"}},
+        service={"scaling": True},
+    )
+
+    plan = coe.open(tmp_path).plan()
+
+    assert plan.router.node_type == "c7i.xlarge"
+    assert plan.workload.router_node_type is None
+    assert node_bounds(plan, Scaling())["c7i.large"].minimum == 0
 
 
 def test_an_overflow_needs_another_entry(tmp_path):

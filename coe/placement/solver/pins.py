@@ -68,6 +68,12 @@ def pinned_elsewhere(members: Iterable[str], offers: Iterable[Offer], pins: Pins
     return tuple(member for member in members if member in pinned - pinned_here)
 
 
+def has_fixed_split(pins: Pins) -> bool:
+    """Return whether several pins fix one member's replicas."""
+    counted = [pin.member for pin in pins if pin.replicas]
+    return len(counted) > len(set(counted))
+
+
 def without_replica_counts(pins: Pins) -> Pins:
     """Return the pins with their numbers of replicas left open, for planning at another load."""
     return tuple(replace(pin, replicas=None) for pin in pins)
