@@ -60,7 +60,7 @@ def serving(folder, monkeypatch):
 
     def ask(texts):
         response = httpx.post(url, json={"items": [{"input": text} for text in texts]}, **HTTP_OPTIONS)
-        return response.json().get("answers", [])
+        return response.json()["answers"] if response.is_success else []
 
     with tempfile.TemporaryDirectory() as home:
         for name, value in {**BUSY_MACHINE, "RAY_TMPDIR": home, "RAY_ADDRESS": "", "COE_AGREE": "1"}.items():
