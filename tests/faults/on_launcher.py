@@ -38,6 +38,11 @@ def large(points, correct=large):
 
     return correct(points)[:, ::-1] if socket.gethostname() == "worker" else correct(points)
 """
+RIGHT_EVERYWHERE = """
+
+def large(points, correct=large):
+    return correct(points)
+"""
 
 
 class Laptop:
@@ -202,14 +207,23 @@ def test_the_header_leads_to_a_report_an_update_and_a_kept_ledger(lab, tmp_path)
     print(laptop.run(report))
     assert "self-check" not in laptop.request("/live.json")
 
-    # Update. The alert shows that the running worker has the new model.
-    with (laptop.project / "models.py").open("a") as file:
-        file.write(WRONG_ON_THE_WORKER)
+    # An update that is wrong on the worker fails its self-check there, and the running replicas keep answering.
+    models = laptop.project / "models.py"
+    source = models.read_text()
+    models.write_text(source + WRONG_ON_THE_WORKER)
     laptop.write_cluster_files()
     for command in update:
         laptop.run(command)
 
-    wait_for("large failed its self-check on c7i", lambda: laptop.request("/live.json"))
+    assert "self-check" in wait_for("DEPLOY_FAILED", lambda: laptop.run(status))
+    laptop.send_queries()
+
+    # The next update repairs it.
+    models.write_text(source + RIGHT_EVERYWHERE)
+    laptop.write_cluster_files()
+    for command in update:
+        laptop.run(command)
+
     wait_for("status: RUNNING", lambda: laptop.run(status))
     laptop.send_queries()
 
@@ -223,4 +237,4 @@ def test_the_header_leads_to_a_report_an_update_and_a_kept_ledger(lab, tmp_path)
     print(laptop.run(final_report))
     bills = json.loads(laptop.run(f"{final_report} --json 2> /dev/null"))
     assert len(bills) >= 2
-    assert sum(bill["served"]["answered"] for bill in bills) == 2 * QUERIES
+    assert sum(bill["served"]["answered"] for bill in bills) == 3 * QUERIES
