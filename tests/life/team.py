@@ -51,6 +51,11 @@ class Expected:
     def flags(self) -> str:
         return "" if self.name is None else f" --name {self.name}"
 
+    def deploy(self, version: str) -> None:
+        """A pinned service keeps its version."""
+        if self.pinned is None:
+            self.versions.append(version)
+
 
 class Team(RuleBasedStateMachine):
     def __init__(self, world: World) -> None:
@@ -89,7 +94,7 @@ class Team(RuleBasedStateMachine):
         route = None if self._entry(service) else service.route
         with self._only_changing(service):
             self.cluster.serve_run(coe.open(folder), service.address, name=service.name, route_prefix=route)
-            service.versions.append(_version(folder))
+            service.deploy(_version(folder))
 
     @rule(which=targets, who=checkouts, resumes=st.booleans())
     def up(self, which: str, who: int, resumes: bool) -> None:
@@ -100,11 +105,9 @@ class Team(RuleBasedStateMachine):
         with self._only_changing(service):
             if self._run(service, folder, "up --resume" if resumes else "up").exit_code:
                 return
-            if service.pinned is None or resumes:
+            if resumes:
                 service.pinned = None
-                service.versions.append(_version(folder))
-            else:
-                del service.versions[service.versions.index(service.pinned) + 1 :]
+            service.deploy(_version(folder))
 
     @rule(which=targets, who=checkouts)
     def roll_back(self, which: str, who: int) -> None:

@@ -41,6 +41,16 @@ def test_a_rollback_on_one_cluster_does_not_pin_the_other_through_the_store(team
     team.up("abroad", 0, resumes=False)
 
 
+def test_serve_run_on_a_replaced_head_keeps_the_pin(team):
+    team.start(has_name=True, only=("production",))
+    team.serve_run("production", 0)
+    team.roll_back("production", 0)
+
+    team.replace_head("production", 0, keeps_address=False, is_reversed=False)
+
+    assert team.services["production"].versions == ["version 1"]
+
+
 def test_coe_up_keeps_the_route_of_serve_run(team):
     team.start(has_name=True, only=("production", "desk"))
 
