@@ -239,6 +239,7 @@ def test_lightgbm_and_catboost_count_the_trees_that_their_predict_does() -> None
         assert answers(project(saved(cat, "m.cbm"))) == names(cat.predict(REST))
 
 
+@pytest.mark.filterwarnings("ignore:.*logitraw` is now deprecated")
 @pytest.mark.parametrize("objective", ["binary:logitraw", "binary:hinge", "multi:softmax"])
 def test_other_objectives_of_xgboost_answer_as_its_classifier(objective: str) -> None:
     more = {"num_class": 2} if objective.startswith("multi") else {}

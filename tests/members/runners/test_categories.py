@@ -220,6 +220,31 @@ def test_the_release_of_xgboost_is_read_from_its_file(form: str) -> None:
     assert _release_of(content) == tuple(map(int, xgboost.__version__.split(".")[:2]))
 
 
+@pytest.mark.parametrize("gap", [0, 1])
+def test_a_gap_that_is_also_the_code_of_a_category_is_read_as_in_training(tmp_path: Path, gap: int) -> None:
+    x, labels = written(tmp_path, ["Lima", "Oslo", "Rome", None])
+    assert_same(tmp_path, boosted(missing=gap), as_category(x), labels, gaps=gap)
+
+
+def test_codes_in_an_array_may_be_gaps_for_xgboost(tmp_path: Path) -> None:
+    x, labels = written(tmp_path, [0, 1, 2, 3], is_mixed=False)
+    assert_same(tmp_path, boosted(missing=0, feature_types=["q", "c"]), x.to_numpy(), labels, gaps=0)
+
+
+def test_the_code_of_a_category_is_a_gap_in_a_file_of_xgboost_3_4(tmp_path: Path) -> None:
+    x, labels = written(tmp_path, ["Lima", "Oslo", "Rome"])
+    x = as_category(x)
+    model = boosted(missing=0).fit(x, labels)
+    content = json.loads(model.get_booster().save_raw("json")) | {"version": [3, 4, 1]}
+    (tmp_path / "m.json").write_text(json.dumps(content))
+    data = coe.read_data(tmp_path / "rows.csv", read_by=[("size", "c")])
+
+    found = answers(data, ("0", "1"), tmp_path, "xgboost", "m.json", gaps=0)
+
+    x["c"] = x["c"].where(x["c"] != "Lima")
+    np.testing.assert_allclose(found, model.predict_proba(x), atol=1e-5)
+
+
 def test_xgboost_is_told_the_number_that_stood_for_gaps(tmp_path: Path) -> None:
     x, labels = written(tmp_path, [1, -999, 3, 4], is_mixed=False)
     assert_same(tmp_path, boosted(missing=-999), x, labels, gaps=-999)
