@@ -96,6 +96,17 @@ def assert_same_sides_and_scores(opened, expected, threshold, atol=1e-5):
     assert 0 < table.answers.mean() < 1
 
 
+def test_an_xgboost_regressor_reads_its_marker_as_a_missing_value():
+    rows = ROWS.assign(a=ROWS.a.where(ROWS.a < 0.5, -999))
+    model = xgboost.XGBRegressor(missing=-999, n_estimators=20, n_jobs=1).fit(rows[:400], RISK[:400])
+    model.save_model("m.ubj")
+    fresh = rows[400:700].astype(float)
+
+    opened = project("xgboost: m.ubj, gaps: -999, threshold: 1.25", fresh)
+
+    assert_same_sides_and_scores(opened, model.predict(fresh), 1.25)
+
+
 @pytest.mark.parametrize("threshold", [0.9, 1.25])
 @pytest.mark.parametrize("save", REGRESSORS)
 def test_a_regressor_answers_with_the_side_of_its_own_prediction(save, threshold):

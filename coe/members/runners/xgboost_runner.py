@@ -30,7 +30,7 @@ except ImportError as error:
 
 WHOLE_NAMES_FROM = (3, 4)
 """The first release that saves names of categories rightly where they have letters beyond ASCII; earlier ones cut them."""
-CATEGORIES_WITHOUT_GAPS_FROM = (3, 5)
+MISSING_SKIPS_CATEGORIES_FROM = (3, 5)
 """The first release in which `missing` does not apply to the codes of a DataFrame's categories."""
 _RELEASE = re.compile(rb'version(?:"\s*:\s*\[\s*(\d+)\s*,\s*(\d+)|\[#L\0{7}\x03i(.)i(.))', re.DOTALL)
 
@@ -79,7 +79,7 @@ class XGBoostRunner(BoostedTreesRunner):
                 repr(self._gap),
             )
         self._release = _release_of(content)
-        self._may_have_gaps = _features_with_gaps(model, self._release)
+        self._missing_applies = _missing_value_mask(model, self._release)
         self._model = model
         return model.feature_names or [f"f{n}" for n in range(model.num_features())], max(2, int(shape["num_class"]))
 
@@ -115,17 +115,17 @@ class XGBoostRunner(BoostedTreesRunner):
             raise self._invalid(rule, remedy=self._naming(feature))
         return list(names.to_pylist())
 
-    def _with_gaps(self, rows: NDArray[Any]) -> NDArray[Any]:
-        """Replace the number that stood for gaps with NaN. XGBoost compares them in float32."""
+    def _with_nans(self, rows: NDArray[Any]) -> NDArray[Any]:
+        """Return the rows with NaN for the marker of missing values, which XGBoost compares in float32."""
         if math.isnan(self._gap):
             return rows
 
         with np.errstate(over="ignore"):
-            is_gap = rows.astype(np.float32) == np.float32(self._gap)
-        return np.where(is_gap & self._may_have_gaps, np.nan, rows)
+            is_missing = rows.astype(np.float32) == np.float32(self._gap)
+        return np.where(is_missing & self._missing_applies, np.nan, rows)
 
     def _probabilities(self, rows: NDArray[Any]) -> NDArray[Any]:
-        rows = self._with_gaps(rows)
+        rows = self._with_nans(rows)
         if self._is_linear:
             matrix = xgboost.DMatrix(rows, feature_names=self._model.feature_names)
             margins = self._model.predict(matrix, output_margin=True)
@@ -134,7 +134,7 @@ class XGBoostRunner(BoostedTreesRunner):
         return softmax(margins if margins.ndim == 2 else np.stack([np.zeros_like(margins), margins], axis=1))
 
     def _scores(self, rows: NDArray[Any]) -> NDArray[Any]:
-        rows = self._with_gaps(rows)
+        rows = self._with_nans(rows)
         if self._is_linear:
             matrix = xgboost.DMatrix(rows, feature_names=self._model.feature_names)
             return np.asarray(self._model.predict(matrix))
@@ -142,7 +142,7 @@ class XGBoostRunner(BoostedTreesRunner):
 
     def _predicted(self, frame: Any) -> IntArray:
         names, types = self._model.feature_names, self._model.feature_types
-        rows = self._with_gaps(frame.to_numpy(np.float64))
+        rows = self._with_nans(frame.to_numpy(np.float64))
         matrix = xgboost.DMatrix(rows, feature_names=names, feature_types=types, enable_categorical=True)
         values = self._model.predict(matrix, iteration_range=(0, 0) if self._is_linear else self._iterations)
         if values.ndim == 2:
@@ -164,10 +164,9 @@ class XGBoostRunner(BoostedTreesRunner):
         self._model = None
 
 
-def _features_with_gaps(model: Any, release: tuple[int, ...]) -> NDArray[np.bool_]:
+def _missing_value_mask(model: Any, release: tuple[int, ...]) -> NDArray[np.bool_]:
     """Return for each feature whether `missing` applied to it in the release that saved the model."""
-    knows_categories = hasattr(model, "get_categories") and not model.get_categories().empty()
-    if release >= CATEGORIES_WITHOUT_GAPS_FROM and knows_categories:
+    if release >= MISSING_SKIPS_CATEGORIES_FROM and not model.get_categories().empty():
         return np.array([kind != "c" for kind in model.feature_types])
     return np.ones(model.num_features(), dtype=np.bool_)
 

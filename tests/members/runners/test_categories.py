@@ -221,17 +221,17 @@ def test_the_release_of_xgboost_is_read_from_its_file(form: str) -> None:
 
 
 @pytest.mark.parametrize("gap", [0, 1])
-def test_a_gap_that_is_also_the_code_of_a_category_is_read_as_in_training(tmp_path: Path, gap: int) -> None:
+def test_a_missing_marker_that_equals_a_category_code_is_read_as_in_training(tmp_path: Path, gap: int) -> None:
     x, labels = written(tmp_path, ["Lima", "Oslo", "Rome", None])
     assert_same(tmp_path, boosted(missing=gap), as_category(x), labels, gaps=gap)
 
 
-def test_codes_in_an_array_may_be_gaps_for_xgboost(tmp_path: Path) -> None:
+def test_xgboost_applies_its_missing_marker_to_codes_in_an_array(tmp_path: Path) -> None:
     x, labels = written(tmp_path, [0, 1, 2, 3], is_mixed=False)
     assert_same(tmp_path, boosted(missing=0, feature_types=["q", "c"]), x.to_numpy(), labels, gaps=0)
 
 
-def test_the_code_of_a_category_is_a_gap_in_a_file_of_xgboost_3_4(tmp_path: Path) -> None:
+def test_the_missing_marker_applies_to_category_codes_in_a_file_of_xgboost_3_4(tmp_path: Path) -> None:
     x, labels = written(tmp_path, ["Lima", "Oslo", "Rome"])
     x = as_category(x)
     model = boosted(missing=0).fit(x, labels)
