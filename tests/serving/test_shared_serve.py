@@ -2,6 +2,7 @@
 
 from __future__ import annotations
 
+import json
 import shlex
 import shutil
 import signal
@@ -155,6 +156,23 @@ def test_ctrl_c_stops_only_the_project(cluster, folder, tmp_path):
             process.kill()
 
         assert cluster.applications().keys() == {"default"}
+
+
+@pytest.mark.long
+def test_two_clones_of_a_local_service_have_one_bill(cluster, folder, tmp_path):
+    edit(folder / "coe.yaml", "data:", "name: cloned\ndata:")
+    clones = [folder, shutil.copytree(folder, tmp_path / "clone")]
+
+    def answered(clone):
+        bills = json.loads(cluster.output("coe", "report", "--all", "--json", cwd=clone))
+        return sum(bill["served"]["answered"] for bill in bills)
+
+    for clone in clones:
+        cluster.output("serve", "run", "--non-blocking", "coe.serve:app", "local=true", cwd=clone)
+        assert predict(BORDERLINE, "/cloned").get("tier") == 1
+    cluster.output("python", "-c", "import ray.serve; ray.init('auto'); ray.serve.delete('cloned')")
+
+    assert [answered(clone) for clone in clones] == [2, 2]
 
 
 @pytest.mark.long

@@ -95,9 +95,10 @@ def project_serve_config(
         host = ALL_ADDRESSES  # clients must not lose the service if its routers move onto one node
 
     service = service or Service(project=source.project.name, application=source.project.name)
-    ledger_dir = (
-        on_nodes(service.project, service.ledger_subfolder, LEDGER) if is_cluster else str(source.cache.path(LEDGER))
-    )
+    ledger_dir = str(source.cache.path(LEDGER))
+    if is_cluster or service.cluster:  # Any clone may update a service on a running Ray, and needs its whole bill.
+        ledger_dir = on_nodes(service.project, service.ledger_subfolder, LEDGER)
+
     ledger = settings.ledger
     if ledger.parquet is not None:
         ledger = ledger.model_copy(update={"parquet": service.ledger_store(ledger.parquet)})
