@@ -12,7 +12,7 @@ from coe.types.base import ExtendedModel, FrozenModel, Name, PositiveCount, refu
 from coe.types.runner_traits import TRAITS, DeclaredTraits, RunnerTraits, traits_of
 from coe.types.secrets import secret_in
 from coe.types.token_limits import TokenLimit
-from coe.types.variants import Engine, Precision
+from coe.types.variants import Engine, HalfPrecision, Precision
 
 STUDENT = "student-"
 """The beginning of the name of a model that `coe` has trained."""
@@ -116,7 +116,9 @@ class Member(ExtendedModel):
             threshold outside 0..1 implies `raw`. In `coe.yaml`, it is inferred for regressors and transformers.
         columns: The table columns that the model reads, in order. Defaults to those named in its file, or all.
         precision: The floating-point type of a torch or transformers model, on every device and for certification.
-            Defaults to float32.
+            Without it, the model computes in float32, or in `gpu_precision`.
+        gpu_precision: The type in which a model without `precision` runs on the GPUs that support it. A plan sets it
+            if its certificate covers that rounding. It is no part of the fingerprint.
         engine: The inference engine of a torch module or ONNX graph. Defaults to eager torch or ONNX Runtime.
         image: How image files are preprocessed for a torch module: `resize`, `crop`, `interpolation`, `white`,
             `channels`, `mean` and `std`. An ONNX graph has these keys in `options`.
@@ -145,6 +147,7 @@ class Member(ExtendedModel):
     score: ScoreScale | None = None
     columns: _Names = ()
     precision: Precision | None = None
+    gpu_precision: HalfPrecision | None = None
     engine: Engine | None = None
     image: dict[str, Any] | None = None
     preprocess: str | None = None
@@ -159,6 +162,7 @@ class Member(ExtendedModel):
         "score",
         "columns",
         "precision",
+        "gpu_precision",
         "engine",
         "image",
         "preprocess",

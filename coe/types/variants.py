@@ -7,6 +7,7 @@ from itertools import product
 from typing import Any, Literal, NamedTuple, get_args
 
 Precision = Literal["float32", "float16", "bfloat16"]
+HalfPrecision = Literal["float16", "bfloat16"]
 Engine = Literal["torch", "compile", "onnxruntime", "tensorrt"]
 """`torch` is eager mode, `compile` is `torch.compile`, and `tensorrt` is ONNX Runtime with its TensorRT provider."""
 
