@@ -30,7 +30,7 @@ from coe.types import BatchTiming, Offer, Profile
 from coe.types.base import ExtendedModel
 from coe.types.provenance import GIVEN_MACHINE as GIVEN_MACHINE
 from coe.types.sizes import WorkBySize
-from coe.types.variants import Engine, Precision, Variant
+from coe.types.variants import Engine, HalfPrecision, Precision, Variant
 
 T4_CORES = 50.0
 """The number of cores that equal a T4 in fp32, from timm's figures for ResNet-50. An RTX 3090 takes 3,219 images per second in
@@ -125,6 +125,8 @@ class CoreTimes(ExtendedModel):
     """Whether the model's runner imports torch, whose memory `memory_gib` leaves out."""
     is_counted_only: bool = False
     """Whether the model never ran. `seconds` is then a rough guess, and only GPUs get a profile."""
+    gpu_precision: HalfPrecision | None = None
+    """See `Member.gpu_precision`. All other fields describe the model in `precision`."""
 
     added: ClassVar[tuple[str, ...]] = (
         *("host_share", "network_share", "wait_s", "slowest"),
@@ -135,12 +137,34 @@ class CoreTimes(ExtendedModel):
         "by_size",
         "imports_torch",
         "is_counted_only",
+        "gpu_precision",
     )
 
     @property
     def variant(self) -> Variant:
-        """The precision and engine on a GPU."""
+        """The precision and engine on a GPU, apart from `gpu_precision`."""
         return Variant(self.precision, self.engine)
+
+    def variant_on(self, gpu: accelerators.Accelerator | None) -> Variant:
+        """Return the precision and engine in which the model runs on a GPU. None stands for a CPU or an unknown GPU."""
+        if gpu is None or self.gpu_precision is None or self.precision != "float32":
+            return self.variant
+
+        half = Variant(self.gpu_precision, self.engine)
+        return half if gpu_time.supports(gpu, half) else self.variant
+
+    def on(self, gpu: accelerators.Accelerator | None) -> CoreTimes:
+        """Return the times with the `precision` and the weights' memory that the model has on a GPU."""
+        precision = self.variant_on(gpu).precision
+        if precision == self.precision:
+            return self
+
+        memory_gib = self.memory_gib * gpu_time.BYTES[precision] / gpu_time.BYTES[self.precision]
+        return self.model_copy(update={"precision": precision, "memory_gib": memory_gib, "gpu_precision": None})
+
+    def as_run_today(self) -> CoreTimes:
+        """Return the times of the model as the user's own code runs it on a GPU."""
+        return self.model_copy(update={"gpu_precision": None})
 
     def passes_of(self, batch_size: int) -> tuple[float, ...]:
         """Return the passes of a batch on a GPU. See `gpu_passes`."""
@@ -188,6 +212,7 @@ def _rate(kind: accelerators.Accelerator | None) -> float | None:
 def estimated(times: CoreTimes, offer: Offer, speed: Speed, date: str) -> Profile:
     """The profile of a member on one device of an offer, marked as an estimate. Its p99 is the upper end of the error band."""
     cores, gpu = speed.cores, gpu_of(offer)
+    times = times.on(gpu)
     if gpu is not None and times.machine != GIVEN_MACHINE and (profile := _from_work(times, offer, gpu, date)):
         return with_steps(profile, times, is_gpu=True)
     if gpu is not None:
@@ -310,6 +335,8 @@ def with_activations(profile: Profile, times: CoreTimes) -> Profile:
     """A profile on a GPU with the counted memory of each batch whose memory was not measured."""
     if times.work is None:
         return profile
+
+    times = times.on(accelerators.find(profile.accelerator))
 
     def filled(timing: BatchTiming) -> BatchTiming:
         counted_gib = times.gpu_memory_gib(timing.batch_size)

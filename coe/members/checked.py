@@ -158,7 +158,7 @@ class Checked:
                 raise InvalidInput(
                     Problem(model_location(self._member), f"must return {items} rows", str(len(outputs)))
                 )
-            return BatchReply(self._sets.encode(outputs), truncated=reply.truncated)
+            return BatchReply(self._sets.encode(outputs), truncated=reply.truncated, overflowed=reply.overflowed)
 
         shape = (items, len(self._pool.classes))
         if not _are_exact_probabilities(outputs, shape):  # the usual case needs no further pass
@@ -173,7 +173,7 @@ class Checked:
         if self._is_one_hot:  # the certificate saw no probabilities, so no tier may depend on them
             one_hot = certain(probs.argmax(axis=1) if answers is None else answers, probs.shape[1])
             probs = np.where(probs.sum(axis=1, keepdims=True) > 0, one_hot, probs)
-        return BatchReply(probs, reply.tokens, reply.unpriced, answers, reply.truncated)
+        return BatchReply(probs, reply.tokens, reply.unpriced, answers, reply.truncated, reply.overflowed)
 
     def _own_answers(self, answers: NDArray[Any], probs: Probabilities) -> IntArray | None:
         """Validate the answers. Return None if all are the most probable classes, which need not be sent."""
@@ -197,7 +197,7 @@ class Checked:
         answers = probs.argmax(axis=1)
         if reply.answers is not None:
             answers[intact] = reply.answers
-        return BatchReply(probs, answers=answers)
+        return BatchReply(probs, answers=answers, overflowed=np.flatnonzero(intact)[list(reply.overflowed)].tolist())
 
     def _is_readable(self, row: Batch) -> bool:
         steps = self.inner.preprocessing()
@@ -224,9 +224,12 @@ def join_replies(replies: Sequence[BatchReply]) -> BatchReply:
     probs = [reply.probs for reply in replies]
     answers = [reply.probs.argmax(axis=1) if reply.answers is None else reply.answers for reply in replies]
 
-    starts = accumulate(map(len, probs), initial=0)
+    starts = list(accumulate(map(len, probs), initial=0))
     truncated = [start + row for reply, start in zip(replies, starts, strict=False) for row in reply.truncated]
-    return BatchReply(np.concatenate(probs), answers=np.concatenate(answers), truncated=truncated)
+    overflowed = [start + row for reply, start in zip(replies, starts, strict=False) for row in reply.overflowed]
+    return BatchReply(
+        np.concatenate(probs), answers=np.concatenate(answers), truncated=truncated, overflowed=overflowed
+    )
 
 
 def _in_parts(ask: Callable[[Any], BatchReply], items: Any, size: int) -> BatchReply:

@@ -40,6 +40,7 @@ class BatchReply:
             if there are none.
         answers: The model's own class index for each answered row, of shape (n,). None means the most probable class.
         truncated: The rows whose text exceeded the model's token limit.
+        overflowed: The rows whose output was not finite in 16 bits, and which were computed again in float32.
     """
 
     probs: Probabilities
@@ -47,6 +48,7 @@ class BatchReply:
     unpriced: IntArray | None = None
     answers: IntArray | None = None
     truncated: Sequence[int] = ()
+    overflowed: Sequence[int] = ()
 
 
 class Runner(ABC):
