@@ -28,6 +28,7 @@ from coe.cascade.certify import (
 from coe.cascade.counts import class_counts
 from coe.cascade.evaluate import route
 from coe.cascade.guarantee import Guarantee, Outcome, attempt_fingerprint
+from coe.cascade.rounding import NO_ROUNDING, Rounding
 from coe.cascade.sample_size import scarce_classes
 from coe.cascade.search import SPLIT
 from coe.types import Cascade, Front, FrontPoint, Looks, Tier
@@ -74,13 +75,17 @@ def _recall_margin(point: FrontPoint) -> float:
     )
 
 
-def bound_all(front: Front, predictions: PredictionTable, looks: Looks | None = None) -> tuple[Cascade, ...]:
+def bound_all(
+    front: Front, predictions: PredictionTable, looks: Looks | None = None, rounding: Rounding = NO_ROUNDING
+) -> tuple[Cascade, ...]:
     """Certify a lower bound on the accuracy of each candidate of a front.
 
     Args:
         front: A result of `with_ladder`.
         predictions: The prediction table. Only its certification split is used.
         looks: The earlier attempts on the same rows, which share the front's `delta`.
+        rounding: The reruns that the bounds cover. Limits on recall rule out half precision, because the last resort
+            of their tests is the reference model as it is.
 
     Returns:
         The cascades that meet the front's limits on recall, cheapest first. All their claims hold together.
@@ -89,6 +94,8 @@ def bound_all(front: Front, predictions: PredictionTable, looks: Looks | None = 
     cascades = [point.cascade for point in front.candidates]
 
     guarantee = Guarantee.from_front(front)
+    if guarantee.class_limits:
+        rounding = rounding.without_half_precision()
 
     looks = looks or Looks()
     attempt = attempt_fingerprint(cascades, sample, guarantee)
@@ -97,7 +104,7 @@ def bound_all(front: Front, predictions: PredictionTable, looks: Looks | None = 
 
     bound_level = level * (_BOUNDS_SHARE if guarantee.class_limits else 1.0) / len(cascades)
     obstacles = Obstacles(scarce=scarce_classes(guarantee, predictions, sample, (1 - 2 * _BOUNDS_SHARE) * level))
-    outcomes = _test_recall(front, sample, guarantee, level) if guarantee.class_limits else {}
+    outcomes = _test_recall(front, sample, guarantee, level, rounding) if guarantee.class_limits else {}
 
     certified = []
     for point in front.candidates:
@@ -106,7 +113,9 @@ def bound_all(front: Front, predictions: PredictionTable, looks: Looks | None = 
         if outcome is not None and not outcome.passed:
             continue
 
-        certificate = issue_error_certificate(cascade, sample, front.reference, bound_level, front.delta, looks)
+        certificate = issue_error_certificate(
+            cascade, sample, front.reference, bound_level, front.delta, looks, rounding
+        )
         changes = {
             "certificate": certificate if outcome is None else with_recall_limits(certificate, cascade, outcome),
             "compared": reference_comparison(front, point, sample, obstacles),
@@ -117,7 +126,7 @@ def bound_all(front: Front, predictions: PredictionTable, looks: Looks | None = 
 
 
 def _test_recall(
-    front: Front, sample: PredictionTable, guarantee: Guarantee, level: float
+    front: Front, sample: PredictionTable, guarantee: Guarantee, level: float, rounding: Rounding
 ) -> dict[tuple[Tier, ...], Outcome]:
     """Test the limits on recall of every step. The reference model alone meets them without a test."""
     points = sorted(front.candidates, key=lambda point: (_recall_margin(point), point.cost_per_1k), reverse=True)
@@ -125,7 +134,7 @@ def _test_recall(
 
     levels = [_BOUNDS_SHARE * level / len(points)] * len(points)
     levels[0] += (1 - 2 * _BOUNDS_SHARE) * level
-    outcomes = fallback_procedure(cascades, sample, replace(guarantee, epsilon=1.0), levels)
+    outcomes = fallback_procedure(cascades, sample, replace(guarantee, epsilon=1.0), levels, rounding)
 
     untested = dict.fromkeys((point.cascade.tiers for point in points), guarantee.reference_outcome(sample, level))
     return untested | {cascade.tiers: outcome for cascade, outcome in zip(cascades, outcomes, strict=True)}

@@ -26,6 +26,7 @@ from coe.cascade.counts import PairedCounts, class_counts
 from coe.cascade.decide import decide
 from coe.cascade.evaluate import route, tier_outputs, why_always_accepts
 from coe.cascade.guarantee import Guarantee, Outcome, attempt_fingerprint
+from coe.cascade.rounding import NO_ROUNDING, Rounding
 from coe.types import Cascade, Front, FrozenModel, Looks
 from coe.types.cascades import Borderline
 from coe.types.loads import LoadCurve
@@ -148,7 +149,12 @@ def ladder_attempt(front: Front, cascades: Sequence[Cascade], sample: Prediction
 
 
 def certify_ladder(
-    front: Front, cascades: Sequence[Cascade], predictions: PredictionTable, peak_epsilon: float, looks: Looks
+    front: Front,
+    cascades: Sequence[Cascade],
+    predictions: PredictionTable,
+    peak_epsilon: float,
+    looks: Looks,
+    rounding: Rounding = NO_ROUNDING,
 ) -> Ladder:
     """Bound the risks of the cascades of `ladder_cascades`, in one attempt."""
     if len(cascades) < 2:
@@ -163,13 +169,13 @@ def certify_ladder(
     rungs = []
     for cascade in cascades:
         routing = route(cascade, sample)
-        outcome = guarantee.test(routing.answer, sample, level)
+        outcome = guarantee.test(rounding.reliable_answers(cascade, sample), sample, level)
         bounds = _relative_bounds(outcome, guarantee)
         if outcome.has_collapsed_recall or max(bounds) > peak_epsilon / front.epsilon:
             continue
 
         if outcome.passed and max(bounds) <= 1:
-            certificate = issue_certificate(cascade, sample, guarantee, outcome, front.delta, looks)
+            certificate = issue_certificate(cascade, sample, guarantee, outcome, front.delta, looks, rounding)
             chosen_on = (*cascade.chosen_on, front.chosen_on)
             cascade = cascade.model_copy(update={"certificate": certificate, "chosen_on": chosen_on})
 

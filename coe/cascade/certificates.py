@@ -7,14 +7,17 @@ repeats the test on these counts, and recounts them if the predictions are avail
 from __future__ import annotations
 
 import math
+from collections.abc import Mapping
 
 from coe.cascade.counts import PairedCounts, class_counts
 from coe.cascade.evaluate import route
 from coe.cascade.guarantee import Guarantee, Outcome
+from coe.cascade.rounding import NO_ROUNDING, Rounding
 from coe.errors import InvalidInput, Problem, Stale
 from coe.types import Cascade, Certificate, Claim, Looks
 from coe.types.cascades import ClassLoss
 from coe.types.tables import PredictionTable
+from coe.types.variants import HalfPrecision
 
 METHODS: dict[Claim, str] = {
     "excess": "Learn-then-Test in a fixed order, exact paired (Berger-Boos)",
@@ -29,7 +32,13 @@ _RECERTIFY = "certify it again"
 
 
 def issue_certificate(
-    cascade: Cascade, sample: PredictionTable, guarantee: Guarantee, outcome: Outcome, delta: float, looks: Looks
+    cascade: Cascade,
+    sample: PredictionTable,
+    guarantee: Guarantee,
+    outcome: Outcome,
+    delta: float,
+    looks: Looks,
+    rounding: Rounding = NO_ROUNDING,
 ) -> Certificate:
     """Build the certificate of a cascade that passed its test.
 
@@ -40,8 +49,10 @@ def issue_certificate(
         outcome: The outcome of the test.
         delta: The error probability of all attempts together.
         looks: The attempts so far, including this one.
+        rounding: The reruns that the test has covered.
     """
-    is_trivial = _is_reference_alone(cascade, guarantee.reference)
+    precisions = rounding.precisions(cascade.members)
+    is_trivial = _is_reference_alone(cascade, guarantee.reference, precisions)
 
     # The reference model has no loss, but no gain either.
     epsilon = max(0.0, guarantee.epsilon) if is_trivial else guarantee.epsilon
@@ -66,6 +77,8 @@ def issue_certificate(
         strata=counts.strata,
         groups=counts.groups,
         blocks=counts.blocks,
+        precisions=precisions or None,
+        gpus=() if is_trivial else rounding.gpus(cascade.members),
     )
 
 
@@ -83,12 +96,19 @@ def _bounded_classes(outcome: Outcome, *, is_trivial: bool) -> tuple[ClassLoss, 
 
 def with_recall_limits(certificate: Certificate, cascade: Cascade, outcome: Outcome) -> Certificate:
     """Add passed tests of recall to a bound on the error rate. Their level must be at least that of the bound."""
-    classes = _bounded_classes(outcome, is_trivial=_is_reference_alone(cascade, certificate.reference))
+    is_trivial = _is_reference_alone(cascade, certificate.reference, certificate.precisions)
+    classes = _bounded_classes(outcome, is_trivial=is_trivial)
     return certificate.model_copy(update={"classes": classes, "level": outcome.level})
 
 
 def issue_error_certificate(
-    cascade: Cascade, sample: PredictionTable, reference: str, level: float, delta: float, looks: Looks
+    cascade: Cascade,
+    sample: PredictionTable,
+    reference: str,
+    level: float,
+    delta: float,
+    looks: Looks,
+    rounding: Rounding = NO_ROUNDING,
 ) -> Certificate:
     """Build a certificate whose epsilon is an upper bound on a cascade's error rate.
 
@@ -99,8 +119,9 @@ def issue_error_certificate(
         level: The probability with which this bound may be wrong.
         delta: The error probability of all attempts together.
         looks: The attempts so far, including this one.
+        rounding: The reruns that the bound must cover.
     """
-    counts = PairedCounts.from_answers(route(cascade, sample).answer, sample, reference, "error")
+    counts = PairedCounts.from_answers(rounding.reliable_answers(cascade, sample), sample, reference, "error")
     counts, bound = counts.with_upper_bounds(level)
 
     return Certificate(
@@ -120,6 +141,8 @@ def issue_error_certificate(
         strata=counts.strata,
         groups=counts.groups,
         blocks=counts.blocks,
+        precisions=rounding.precisions(cascade.members) or None,
+        gpus=rounding.gpus(cascade.members),
     )
 
 
@@ -140,8 +163,8 @@ def verify_certificate(cascade: Cascade, table: PredictionTable | None = None) -
     if certificate.cascade_fingerprint != cascade.tiers_fingerprint():
         raise Stale(Problem(_location(cascade), "its tiers changed after they were certified", remedy=_RECERTIFY))
 
-    is_trivial = _is_reference_alone(cascade, certificate.reference) and certificate.epsilon >= 0
-    if not is_trivial or certificate.claim == "error":
+    is_trivial = _is_reference_alone(cascade, certificate.reference, certificate.precisions)
+    if not is_trivial or certificate.epsilon < 0 or certificate.claim == "error":
         _check_tests_pass(cascade, certificate)
     if table is not None:
         _check_counts_match(cascade, certificate, table.split(certificate.split))
@@ -160,7 +183,7 @@ def is_certified_on(cascade: Cascade, sample: PredictionTable) -> bool:
 def _check_tests_pass(cascade: Cascade, certificate: Certificate) -> None:
     """Repeat the overall test and every class test on the counts that the certificate states."""
     bounds = [(_stated_counts(certificate), certificate.epsilon, "")]
-    if not _is_reference_alone(cascade, certificate.reference):
+    if not _is_reference_alone(cascade, certificate.reference, certificate.precisions):
         bounds += [(class_counts(loss), loss.epsilon, f" of class '{loss.name}'") for loss in certificate.classes]
 
     for counts, epsilon, scope in bounds:
@@ -170,7 +193,10 @@ def _check_tests_pass(cascade: Cascade, certificate: Certificate) -> None:
 
 
 def _check_counts_match(cascade: Cascade, certificate: Certificate, sample: PredictionTable) -> None:
-    """Check that the sample is the certified one, and that it has the counts that the certificate states."""
+    """Check that the sample is the certified one, and that it has the counts that the certificate states.
+
+    A table has no reruns, so a certificate that covers rounding may state worse counts.
+    """
     if _data_fingerprint(cascade, sample, certificate.reference) != certificate.data_fingerprint:
         rule = "the predictions have changed since it was certified on them"
         raise Stale(Problem(_location(cascade), rule, remedy=_RECERTIFY))
@@ -187,14 +213,15 @@ def _check_counts_match(cascade: Cascade, certificate: Certificate, sample: Pred
     stated_counts = [_stated_counts(certificate), *map(class_counts, certificate.classes)]
     actual_counts = [counts, *map(class_counts, classes)]
     for stated, actual in zip(stated_counts, actual_counts, strict=True):
-        if stated != actual:
+        is_no_better = stated.losses >= actual.losses and stated.gains <= actual.gains and stated.items == actual.items
+        if not (is_no_better if certificate.covers_rounding else stated == actual):
             rule = f"its certificate states {_counts_in_words(stated)}"
             raise InvalidInput(Problem(_location(cascade), rule, _counts_in_words(actual), _RECERTIFY))
 
 
-def _is_reference_alone(cascade: Cascade, reference: str) -> bool:
-    """Return whether the cascade is just the reference model, whose risk is 0 on a sample of any size."""
-    return cascade.members == (reference,)
+def _is_reference_alone(cascade: Cascade, reference: str, precisions: Mapping[str, HalfPrecision] | None) -> bool:
+    """Return whether the cascade is just the reference model as it is, whose risk is 0 on a sample of any size."""
+    return cascade.members == (reference,) and not precisions
 
 
 def _data_fingerprint(cascade: Cascade, sample: PredictionTable, reference: str) -> str:

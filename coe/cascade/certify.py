@@ -8,6 +8,7 @@ probability of any false certificate below delta:
 3. The fallback procedure divides the level of one attempt among the candidates. Their order and their initial levels
    were fixed on the calibration split.
 
+`coe.cascade.rounding` lets a test cover lower precisions.
 `coe.cascade.guarantee` tests a single cascade, `coe.cascade.sample_size` computes how much data is missing, and
 `coe.cascade.certificates` issues and verifies the certificates.
 """
@@ -25,6 +26,7 @@ from coe.cascade.evaluate import collapsed_class, route, routing_stats
 from coe.cascade.guarantee import Guarantee, Outcome, attempt_fingerprint
 from coe.cascade.leakage import check_no_leakage
 from coe.cascade.rare_classes import recall_losses
+from coe.cascade.rounding import NO_ROUNDING, Rounding
 from coe.cascade.sample_size import additional_groups, additional_labels, group_shortfall, scarce_classes
 from coe.errors import InvalidInput, Problem
 from coe.types import Cascade, Front, FrontPoint, Looks, ReferenceComparison, Tier
@@ -45,6 +47,9 @@ FIRST_CANDIDATE_SHARE = 0.7
 The search's preferred candidate gets the rest, so that it can pass even if an earlier one fails.
 """
 
+ROUNDED_REFERENCE_SHARE = 0.5
+"""The share of the level for the reference model alone in half precision. If it passes, the candidates inherit it."""
+
 _MAX_PATH_PROPOSALS = 4
 
 
@@ -54,6 +59,21 @@ class _TestedPoint:
 
     point: FrontPoint
     outcome: Outcome
+
+
+@dataclass(frozen=True)
+class _Tests:
+    """The outcomes of one attempt: for the reference model alone, and for the candidates in their order."""
+
+    reference: Outcome
+    candidates: Sequence[Outcome]
+    rounding: Rounding
+    """The reruns that they cover."""
+
+    @property
+    def has_passed(self) -> bool:
+        """Whether any candidate has passed."""
+        return any(outcome.passed for outcome in self.candidates)
 
 
 @dataclass(frozen=True)
@@ -108,11 +128,14 @@ def certify(front: Front, predictions: PredictionTable, looks: Looks | None = No
     return certify_all(front, predictions, looks)[0]
 
 
-def certify_all(front: Front, predictions: PredictionTable, looks: Looks | None = None) -> tuple[Cascade, ...]:
+def certify_all(
+    front: Front, predictions: PredictionTable, looks: Looks | None = None, rounding: Rounding = NO_ROUNDING
+) -> tuple[Cascade, ...]:
     """Certify every cascade of a search result that the certification split supports.
 
     All certificates hold simultaneously with the front's confidence, so the caller may choose among them, for example
-    by the price of their nodes. The arguments are those of `certify`.
+    by the price of their nodes. The arguments are those of `certify`. A project adds `rounding`: its models' outputs in
+    half precision and on GPUs, which the certificates then cover.
 
     Returns:
         The cascades that passed, cheapest first, followed by the reference model alone. If the front requires a gain,
@@ -141,14 +164,15 @@ def certify_all(front: Front, predictions: PredictionTable, looks: Looks | None 
         scarce = scarce_classes(guarantee, predictions, sample, max(levels))
 
     # Multiple testing: the fallback procedure controls the family-wise error rate at `level`.
-    outcomes: list[Outcome] = []
-    if cascades and not few_groups and not scarce:
+    testable = [] if few_groups or scarce else cascades
+    if testable:
         looks = looks.asking(attempt)
-        outcomes = fallback_procedure(cascades, sample, guarantee, levels)
+    tests = _run_tests(front, testable, sample, level, rounding)
+    outcomes = tests.candidates
     passed = [_TestedPoint(point, outcome) for point, outcome in zip(points, outcomes, strict=False) if outcome.passed]
 
-    # Any subset of the passed cascades keeps the guarantee. The reference model needs no test.
-    proposals = [*_worth_proposing(front, passed), _TestedPoint(front.alone, lossless)]
+    # Any subset of the passed cascades keeps the guarantee.
+    proposals = [*_worth_proposing(front, passed), _TestedPoint(front.alone, tests.reference)]
 
     new_labels = None
     if outcomes and not passed:
@@ -157,7 +181,50 @@ def certify_all(front: Front, predictions: PredictionTable, looks: Looks | None 
     passed_over = _rejected_for_collapsed_recall(front, passed, sample, below_cost=proposals[0].point.cost_per_1k)
     obstacles = Obstacles(few_groups, scarce, new_labels, passed_over)
 
-    return tuple(_certified_cascade(front, proposal, sample, looks, obstacles) for proposal in proposals)
+    return tuple(_certified_cascade(front, proposal, sample, looks, obstacles, tests) for proposal in proposals)
+
+
+def _run_tests(
+    front: Front, cascades: Sequence[Cascade], sample: PredictionTable, level: float, rounding: Rounding
+) -> _Tests:
+    """Test the cascades with their rounding, or else in the models' own precisions. All tests share one level.
+
+    The order is fixed: the rounded reference model alone, and then each candidate without and with its rounding. The
+    second of these two tests is never easier, so the first matters only where a sequence ends.
+    """
+    guarantee = Guarantee.from_front(front)
+    unrounded = rounding.without_half_precision()
+    lossless = guarantee.reference_outcome(sample, level)
+
+    def test_unrounded(level: float, *, inherits: bool = True) -> _Tests:
+        levels = initial_levels(front, level)
+        return _Tests(lossless, fallback_procedure(cascades, sample, guarantee, levels, unrounded, inherits), unrounded)
+
+    if not any(run.precision for run in rounding.reruns):
+        return test_unrounded(level)
+
+    reference = lossless
+    if may_serve_reference_alone(front) and rounding.precisions([front.reference]):
+        own_level = ROUNDED_REFERENCE_SHARE * level
+        if not guarantee.test(reference_answers(sample, front.reference), sample, own_level).passed:  # too few rows
+            return test_unrounded(level)
+
+        reference = guarantee.test(rounding.reliable_answers(front.alone.cascade, sample), sample, own_level)
+        if not reference.passed:
+            return test_unrounded(level - own_level)
+
+    outcomes = fallback_procedure(cascades, sample, guarantee, initial_levels(front, level), rounding)
+    rounded = _Tests(reference, outcomes, rounding)
+    if rounded.has_passed:
+        return rounded
+
+    safest = test_unrounded(level, inherits=False)
+    return safest if safest.has_passed or not may_serve_reference_alone(front) else rounded
+
+
+def may_serve_reference_alone(front: Front) -> bool:
+    """Return whether the reference model alone is an option. It is none if a gain or another cascade is required."""
+    return front.epsilon >= 0 and not (front.method == "written" and front.candidates)
 
 
 def initial_levels(front: Front, level: float) -> list[float]:
@@ -186,12 +253,17 @@ def initial_levels(front: Front, level: float) -> list[float]:
 
 
 def fallback_procedure(
-    cascades: Sequence[Cascade], sample: PredictionTable, guarantee: Guarantee, levels: Sequence[float]
+    cascades: Sequence[Cascade],
+    sample: PredictionTable,
+    guarantee: Guarantee,
+    levels: Sequence[float],
+    rounding: Rounding = NO_ROUNDING,
+    inherits: bool = True,
 ) -> list[Outcome]:
     """Test cascades in order, controlling the family-wise error rate at the sum of `levels` (Wiens 2003).
 
     Each cascade is tested at its initial level, plus the level of its predecessor's test if that one passed. With the
-    whole level on the first cascade, this is fixed-sequence testing.
+    whole level on the first cascade, this is fixed-sequence testing. Without `inherits`, each has only its own level.
 
     Returns:
         The outcomes in order. The list ends early if no level is left for the remaining cascades.
@@ -203,9 +275,9 @@ def fallback_procedure(
         if level == 0 and not any(levels[index:]):
             break
 
-        outcome = guarantee.test(route(cascade, sample).answer, sample, level)
+        outcome = guarantee.test(rounding.reliable_answers(cascade, sample), sample, level)
         outcomes.append(outcome)
-        inherited_level = level if outcome.passed else 0.0
+        inherited_level = level if outcome.passed and inherits else 0.0
 
     return outcomes
 
@@ -279,7 +351,7 @@ def _rejected_for_collapsed_recall(
 
 
 def _certified_cascade(
-    front: Front, tested: _TestedPoint, sample: PredictionTable, looks: Looks, obstacles: Obstacles
+    front: Front, tested: _TestedPoint, sample: PredictionTable, looks: Looks, obstacles: Obstacles, tests: _Tests
 ) -> Cascade:
     """Return a tested cascade with its certificate and its comparison with the reference model."""
     cascade = tested.point.cascade
@@ -287,7 +359,11 @@ def _certified_cascade(
     compared = reference_comparison(front, tested.point, sample, obstacles).model_copy(
         update={"new_groups": new_groups}
     )
-    certificate = issue_certificate(cascade, sample, Guarantee.from_front(front), tested.outcome, front.delta, looks)
+
+    is_untested = tested.point is front.alone and not may_serve_reference_alone(front)
+    rounding = NO_ROUNDING if is_untested else tests.rounding
+    guarantee = Guarantee.from_front(front)
+    certificate = issue_certificate(cascade, sample, guarantee, tested.outcome, front.delta, looks, rounding)
     chosen_on = (*cascade.chosen_on, front.chosen_on)
 
     return cascade.model_copy(update={"certificate": certificate, "compared": compared, "chosen_on": chosen_on})

@@ -21,6 +21,7 @@ from coe.cascade.counts import class_counts
 from coe.cascade.decide import decide
 from coe.cascade.evaluate import route, tier_outputs, why_always_accepts, with_top_k_of
 from coe.cascade.guarantee import Guarantee, Outcome, attempt_fingerprint
+from coe.cascade.rounding import NO_ROUNDING, Rounding
 from coe.types import Cascade, FloatArray, Front, Looks, Tier
 from coe.types.tables import PredictionTable
 
@@ -36,10 +37,12 @@ class ReducedCascades:
     Args:
         front: The front from which the cascades were certified. It must have a limit on the loss.
         predictions: The prediction table.
+        rounding: The reruns that the certificates must cover.
     """
 
-    def __init__(self, front: Front, predictions: PredictionTable) -> None:
+    def __init__(self, front: Front, predictions: PredictionTable, rounding: Rounding = NO_ROUNDING) -> None:
         self._front = front
+        self._rounding = rounding
         self._guarantee = Guarantee.from_front(front)
         self._calibration = predictions.split(front.split)
         self._sample = predictions.split(CERTIFICATION_SPLIT)
@@ -80,12 +83,13 @@ class ReducedCascades:
         level = self._front.delta * looks.part(self._attempt) / lineups
 
         best: tuple[Cascade, Outcome] | None = None
-        if path[0].members == (guarantee.reference,) and guarantee.epsilon >= 0:
+        is_reference = path[0].members == (guarantee.reference,) and not self._rounding.precisions(path[0].members)
+        if is_reference and guarantee.epsilon >= 0:
             best = path[0], guarantee.reference_outcome(self._sample, level)
             path = []
 
         for candidate in self._from_safest(path):
-            outcome = guarantee.test(route(candidate, self._sample).answer, self._sample, level)
+            outcome = guarantee.test(self._rounding.reliable_answers(candidate, self._sample), self._sample, level)
             if not outcome.passed:
                 break
             if not outcome.has_collapsed_recall:
@@ -94,7 +98,9 @@ class ReducedCascades:
         if best is None:
             return None
         reduced, outcome = best
-        certificate = issue_certificate(reduced, self._sample, guarantee, outcome, self._front.delta, looks)
+        certificate = issue_certificate(
+            reduced, self._sample, guarantee, outcome, self._front.delta, looks, self._rounding
+        )
         return reduced.model_copy(update={"certificate": certificate})
 
     def _from_safest(self, path: Sequence[Cascade]) -> Sequence[Cascade]:

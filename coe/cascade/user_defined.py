@@ -26,6 +26,7 @@ from coe.cascade.evaluate import validate_cascade, with_top_k_of
 from coe.cascade.gates import distinct_gates
 from coe.cascade.leakage import item_hashes
 from coe.cascade.prepared import PreparedSample
+from coe.cascade.rounding import NO_ROUNDING, Rounding
 from coe.cascade.search import SPLIT
 from coe.cascade.space import Space
 from coe.cost.calls import CallCosts
@@ -124,19 +125,20 @@ class WrittenCascade:
             chosen_on=item_hashes(prepared.raw),
         )
 
-    def certifiable_loss(self, looks: Looks, minimum: float = 0.0) -> float | None:
+    def certifiable_loss(self, looks: Looks, minimum: float = 0.0, rounding: Rounding = NO_ROUNDING) -> float | None:
         """Find about the smallest `max_accuracy_loss` above the current one with which the next attempt passes.
 
         Args:
             looks: The attempts so far.
             minimum: The smallest loss to consider.
+            rounding: The reruns that the test must cover.
 
         Returns:
             A multiple of 0.1 points, or None if no loss is large enough, as when the cascade misses a recall target.
         """
 
         def passes(epsilon: float) -> bool:
-            certified = certify_all(self.front(epsilon), self._predictions, looks)
+            certified = certify_all(self.front(epsilon), self._predictions, looks, rounding)
             return len(certified) > 1  # the reference model alone is always included
 
         current_per_mille = math.floor(1000 * self._workload.max_accuracy_loss)

@@ -122,7 +122,7 @@ def saving_breakdown(plan: Plan, *, is_repriced: bool = False) -> SavingBreakdow
     for step in plan.saving_steps:
         rent_usd_per_hour = step.usd_per_hour - step.variable_usd_per_hour
         after_usd = HOURS_PER_MONTH * (rent_share * rent_usd_per_hour + mean_to_peak * step.variable_usd_per_hour)
-        changes[step.source] = (step.change, before_usd - after_usd)
+        changes[step.source] = (step.change, changes[step.source][1] + before_usd - after_usd)
         before_usd = after_usd
 
     autoscaling_usd = 0.0 if plan.month is None else before_usd - month.usd

@@ -166,14 +166,18 @@ def _is_accurate_enough(member: str, request: PlanRequest) -> bool:
 
 
 def _engine_of(single: PlacedCandidate | None, request: PlanRequest) -> str:
-    """Return the engine that the baseline is priced in, if coe would serve it in a faster one on the same nodes."""
+    """Return the baseline's precision or engine, if coe would serve it in a faster one on the same nodes."""
     if single is None:
         return ""
 
     for number in single.solution.replicas:
         column = single.problem.columns[number]
         served = request.profiles.find(column.member, column.device.accelerator)
-        if column.api is None and served is not None and served.engine != column.profile.engine:
+        if column.api is not None or served is None:
+            continue
+        if served.precision != column.profile.precision:
+            return column.profile.precision or ""
+        if served.engine != column.profile.engine:
             return column.profile.engine or ""
     return ""
 

@@ -10,6 +10,7 @@ from collections.abc import Iterator
 from dataclasses import replace
 from typing import Literal
 
+from coe.cost.precisions import half_precision_on
 from coe.placement.baseline import cheapest_single_model
 from coe.placement.fleet import cheapest_fleet
 from coe.placement.request import PlanRequest
@@ -18,7 +19,7 @@ from coe.placement.solver.candidates import PlacedCandidate
 from coe.placement.solver.check import call_fees_usd_per_hour
 from coe.placement.solver.pins import Pin
 from coe.placement.solver.problem import has_profile
-from coe.types.plan_parts import SavingStep
+from coe.types.plan_parts import SavingStep, alone_in_words
 from coe.types.pool import QUANTIZED_STUDENT, QUANTIZED_STUDENTS
 from coe.types.variants import is_variant_of
 
@@ -41,9 +42,7 @@ def saving_steps(best: PlacedCandidate, baseline: PlacedCandidate, request: Plan
 
         single = cheapest_single_model(request, among=models)
         if single is not None and _usd_per_hour(single) < _usd_per_hour(previous) - USD_TOLERANCE:
-            (name,) = single.cascade.members
-            change = f"{name} in a faster engine" if name == model else f"{name} alone"
-            steps.append(_step(source, change, single))
+            steps.append(_single_step(source, model, single, request))
             previous = single
 
     if best.cascade.members != previous.cascade.members:
@@ -57,6 +56,21 @@ def saving_steps(best: PlacedCandidate, baseline: PlacedCandidate, request: Plan
         change = "as in coe.yaml" if request.pins else f"on {' and '.join(sorted(_node_types(best)))}"
         steps.append(_step("placement", change, best))
     return tuple(steps)
+
+
+def _single_step(
+    source: Literal["engine", "precision"], model: str, single: PlacedCandidate, request: PlanRequest
+) -> SavingStep:
+    """Return the step to a faster copy of the baseline's model."""
+    (name,) = single.cascade.members
+    if name != model:
+        return _step(source, f"{name} alone", single)
+
+    member = request.pool.member(name)
+    devices = (single.problem.columns[number].device for number in single.solution.replicas)
+    if precision := next(filter(None, (half_precision_on(member, device) for device in devices)), None):
+        return _step("precision", alone_in_words(name, is_uncertified=False, engine=precision), single)
+    return _step(source, f"{name} in a faster engine", single)
 
 
 def _simpler_changes(
@@ -76,7 +90,7 @@ def _simpler_changes(
     variants += [m.name for m in copies if m.name == f"{model}.{m.computes_in}" and m.computes_in in unmatched]
     is_quantized = model == request.workload.reference and not set(QUANTIZED_STUDENTS).isdisjoint(best.cascade.members)
     quantized = [QUANTIZED_STUDENT] if is_quantized else []
-    if not variants and not quantized:
+    if not variants and not quantized and pool.member(model).gpu_precision is None:
         return
 
     used_suffixes = {suffix for name in variants for suffix in name.split(".")} | set(model.split("."))

@@ -41,8 +41,6 @@ _RESIZE_COMMENT = (
     "  # {onnx: net.onnx, resize: 256, crop: 224, mean: [0.485, 0.456, 0.406], std: [0.229, 0.224, 0.225]}",
 )
 _MULTI_LABEL_LINE = "multi_label: true  # or only the labels that matter: {toxic: 0.5, threat: 0.2}"
-_PRECISIONS = ["float32", "float16"]
-_PRECISION_COMMENT = "  # float16 is certified as a model of its own, for GPUs. Remove it if `machines` has none."
 
 
 def proposal(folder: Path) -> str | None:
@@ -61,10 +59,6 @@ def proposal(folder: Path) -> str | None:
     lines = ["models:"]
     if image_folders and kinds - {"transformers"}:
         lines += _RESIZE_COMMENT
-    models = {path: _with_precisions(path, form) for path, form in models.items()}
-    has_variants = any("precision" in form for form in models.values())
-    if has_variants:
-        lines.append(_PRECISION_COMMENT)
     lines += _model_lines(models) or _EXAMPLE_IMAGE_MODELS
 
     # A table may list loose images with their labels. Class folders need none.
@@ -79,9 +73,8 @@ def proposal(folder: Path) -> str | None:
     if is_multi_label and texts is not None and kinds == {"transformers"}:
         lines += _moderation_lines(head_labels(max(models, key=_size_bytes)) or texts.label_names)
 
-    # With a variant beside it, an only model is no longer the reference and a teacher by default.
-    has_one_teacher = has_variants and len(models) == 1
-    if has_one_teacher:
+    # With labels, an only model is no teacher by default.
+    if kinds == {"transformers"} and len(models) == 1:
         lines.append("students: true  # distills cheap models from it")
 
     # `best` could be a weak model that never predicts a rare class.
@@ -155,15 +148,6 @@ def _moderation_lines(labels: Sequence[str]) -> Iterator[str]:
     if others := [label for label in labels if label not in moderation]:
         yield f"# Not recognized as harmful: {', '.join(map(repr, others))}"
     yield f"moderation: {_yaml(moderation)}"
-
-
-def _with_precisions(path: Path, form: dict[str, Any]) -> dict[str, Any]:
-    """Add float16 to a transformer, unless it may overflow: T5 and models trained in bfloat16 often do."""
-    if "transformers" not in form:
-        return form
-
-    may_overflow = re.search(rb'"bfloat16"|"model_type":\s*"\w*t5"', (path / "config.json").read_bytes())
-    return form if may_overflow else form | {"precision": _PRECISIONS}
 
 
 def _model_lines(models: Mapping[Path, Mapping[str, Any]]) -> list[str]:

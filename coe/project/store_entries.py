@@ -87,6 +87,7 @@ ENTRIES = (
     StoreEntry(
         (
             "profiles.yaml",
+            "half-profiles.yaml",
             "reference-time.txt",
             "timings/",
             "steps/",
@@ -236,6 +237,7 @@ ENTRIES = (
             "prompts/",
             "replies/",
             "fitness/",
+            "trials/",
             "batches/",
             "readings/",
             "coe-self-check/",

@@ -25,6 +25,7 @@ from coe.types.base import (
 from coe.types.recall_losses import RecallLoss, python_warning
 from coe.types.seen import ItemHashes, Looks
 from coe.types.sizes import RelativeWork
+from coe.types.variants import HalfPrecision
 
 FRACTION_RULES = frozenset(
     {"score", "mean", "both", "pool", "margin", "entropy", "vote_entropy", "jensen_shannon", "similarity"}
@@ -233,7 +234,7 @@ class Certificate(ExtendedModel):
     most `epsilon`; so the cascade's accuracy is at most `epsilon` below the reference's. The same holds for each of `classes`.
     """
 
-    added: ClassVar[tuple[str, ...]] = ("classes", "strata", "groups", "blocks")
+    added: ClassVar[tuple[str, ...]] = ("classes", "strata", "groups", "blocks", "precisions", "gpus")
     claim: Claim = "loss"
     reference: Name
     epsilon: LossLimit
@@ -267,6 +268,15 @@ class Certificate(ExtendedModel):
     """The sample by group, where rows are not independent. The claim is then about the queries of new groups."""
     blocks: BlockLosses = ()
     """The sample by block, if its rows are the latest ones of data in time order."""
+    precisions: dict[Name, HalfPrecision] | None = None
+    """The type in which a model may also run. A row whose answer depends on that choice has counted as wrong."""
+    gpus: tuple[str, ...] = ()
+    """The GPU types whose own outputs were tested in the same way."""
+
+    @property
+    def covers_rounding(self) -> bool:
+        """Whether the counts include rows that only another precision or device gets wrong."""
+        return bool(self.precisions or self.gpus)
 
     @property
     def in_groups(self) -> str:
@@ -720,7 +730,7 @@ class Cascade(ExtendedModel):
             sentences.append(str(self.compared.passed_over))
         if self.certificate is None:
             sentences.append("Its accuracy is not certified.")
-        elif self.members != (self.certificate.reference,) or is_bounded:
+        elif self.members != (self.certificate.reference,) or is_bounded or self.certificate.precisions:
             sentences.append(self.certificate.explain())
         return " ".join(sentences)
 

@@ -115,7 +115,7 @@ class Profile(ExtendedModel):
     A project keeps the measurement for other rows while these stay alike."""
     precision: Precision | Literal["int8"] | None = None
     engine: Engine | None = None
-    """Of an imported profile, which counts only for a model that runs so; None where its source does not say."""
+    """Of a profile that counts only for a model that runs so; None where its source does not say."""
     decodes_in_threads: bool = False
     """True where a replica divides `host_s` among its vCPUs."""
     thread_speedups: dict[PositiveCount, Positive] | None = None

@@ -328,7 +328,7 @@ class Baseline(ExtendedModel):
     """True where the model was accurate enough on the sample, but is known to have no certificate."""
     note: str = ""
     engine: str = ""
-    """The engine that it is priced in, if coe serves the same model in a faster one; otherwise empty."""
+    """The precision or the engine that it is priced in, if coe serves the same model in a faster one; otherwise empty."""
     measured_on: str = ""
     """In a report, the device on which the service measured the speed that it is priced with; otherwise empty."""
     servers: PositiveCount | None = None

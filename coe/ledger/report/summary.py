@@ -13,6 +13,7 @@ from coe.cost import formatting
 from coe.cost.model import HOURS_PER_MONTH, SECONDS_PER_HOUR
 from coe.cost.money import Monthly, dollars, monthly
 from coe.cost.paid_capacity import idle_usd_per_hour
+from coe.cost.precisions import models_by_half_precision
 from coe.types import Cascade, Certificate, FrozenModel, Name, Offer, Placement, Plan, Tier
 from coe.types.base import significant
 from coe.types.cascades import points
@@ -249,7 +250,8 @@ def guarantee_text(plan: Plan, group: str = "") -> str:
     """
     certificate = plan.cascade.certificate
     reference = plan.workload.reference
-    if plan.cascade.members == (reference,) and (certificate is None or certificate.claim != "error"):
+    rounded = " and ".join(f"{', '.join(names)} in {half}" for half, names in models_by_half_precision(plan).items())
+    if plan.cascade.members == (reference,) and not rounded and (certificate is None or certificate.claim != "error"):
         return f"{reference} is the reference model, so it needs no certificate."
     if certificate is None:
         return f"The {plan.workload.measure} is not certified."
@@ -264,6 +266,8 @@ def guarantee_text(plan: Plan, group: str = "") -> str:
     text = f"Certified: {bound}, with {confidence:.4g}% confidence, based on {certificate.evidence(group)}."
     if certificate.classes:
         text += f" Also certified: {certificate.recall_limits}."
+    if rounded:
+        text += f" This covers the rounding of {rounded}."
     return text
 
 

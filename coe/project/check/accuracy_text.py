@@ -4,6 +4,7 @@ from __future__ import annotations
 
 from collections.abc import Iterator
 
+from coe.cost.precisions import models_by_half_precision
 from coe.ledger.report.summary import SummaryFigure, guarantee_text
 from coe.types import Plan
 
@@ -34,17 +35,19 @@ def why_reference_alone(plan: Plan, *, is_written: bool, has_cascade: bool, is_o
     comparison = plan.cascade.compared
     if is_written or comparison is None:
         return guarantee_text(plan)
+
+    rounding = f" {guarantee_text(plan)}" if models_by_half_precision(plan) else ""
     if not has_cascade:
         is_futile = is_on_cheapest_node and not plan.workload.seeks_accuracy
         futile = " But at this load, a cascade would save nothing, since one node is enough." if is_futile else ""
-        return f"{plan.workload.reference} answers all queries: {comparison.why_alone}{futile}"
+        return f"{plan.workload.reference} answers all queries: {comparison.why_alone}{futile}{rounding}"
 
     reason = "is not cheaper at this load"
     if plan.workload.budget is not None:
         reason = f"this model is the best within {plan.workload.budget}"
     elif plan.rejected and plan.solver.is_only_feasible:
         reason = f"is infeasible ({plan.rejected[0]})"
-    return f"A cascade was also certified, but {reason}."
+    return f"A cascade was also certified, but {reason}.{rounding}"
 
 
 def budget_sentences(plan: Plan) -> Iterator[str]:

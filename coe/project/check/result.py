@@ -47,6 +47,7 @@ from coe.project.check.owned_gpus import headline, owned_fleet_lines
 from coe.project.check.paid_notes import paid_capacity_line
 from coe.project.check.plan_details import fleet_lines, other_load_lines, source_lines
 from coe.project.check.plan_text import latency_line, node_list, passed_over, placement_comparison
+from coe.project.check.precision_notes import half_precision_line
 from coe.project.check.recall_text import agreement_lines, recall_lines, recall_warning, worst_recall_line
 from coe.types import Plan
 from coe.types.loads import LoadCurve
@@ -286,6 +287,7 @@ class Check(CheckFindings):
         """Return the saving, with the recall that it costs."""
         return [
             _uncertified_headline(self.plan) if self.refusal else headline(self.owned_fleet, self.plan),
+            "" if self.refusal else half_precision_line(self.plan),
             recall_warning(self.plan.workload, self.recall_losses),
             self.placement(),
             *(note for note in self.notes if note.code == "cheaper_option"),

@@ -3,12 +3,10 @@
 from __future__ import annotations
 
 import math
-from collections.abc import Collection, Iterator, Mapping
-from functools import partial
+from collections.abc import Collection, Iterator
 
 from coe.cost.applications import baseline_application, describe_scaling, planned_applications
 from coe.cost.capacity import IN_FLIGHT_PER_REPLICA
-from coe.cost.estimate import CoreTimes
 from coe.cost.fees import HOSTED, deployment_placements
 from coe.cost.machines import gpus_here, is_here
 from coe.errors import Command
@@ -18,18 +16,16 @@ from coe.placement.corrections import MEASURED_BY_SERVICE
 from coe.placement.request import PlanRequest
 from coe.project.check.gpu_notes import (
     build_notes,
-    changed_decisions,
     fitness_notes,
-    float16_notes,
     uncounted_operators,
     unmeasured_gpus,
 )
+from coe.project.check.precision_notes import precision_notes
 from coe.project.folder import ProjectFolder
 from coe.project.offers import named_offers
 from coe.project.stages.deployments import measurement_file
 from coe.project.stages.pipeline import Stages
 from coe.project.stages.pricing import PROFILES_FILE
-from coe.project.stages.stored_advice import stored_notes
 from coe.project.stages.unused_gpus import UnusedGpus, hidden_gpus
 from coe.types import Plan
 from coe.types.base import significant
@@ -39,7 +35,7 @@ from coe.types.notes import Note
 def timing_notes(project: ProjectFolder, stages: Stages, plan: Plan, request: PlanRequest) -> Iterator[Note]:
     """Yield the notes. Those about a model are limited to the plan's models and the reference model."""
     used_models = {*plan.cascade.members, plan.workload.reference}
-    nodes = stages.timings.node_profiles()
+    nodes = stages.plans.timings_for([plan.cascade, *request.cascades]).node_profiles()
 
     for server in stages.timings.servers():
         if server.member.name in used_models:
@@ -59,9 +55,7 @@ def timing_notes(project: ProjectFolder, stages: Stages, plan: Plan, request: Pl
         yield from unmeasured_gpus(plan, nodes.cpu_times)
         yield from uncounted_operators(plan, nodes.cpu_times)
         yield from build_notes(plan, project.folder, request.profiles)
-        yield from _changed_decision_notes(stages, plan)
-
-        yield from _float16_notes(project, plan, nodes.cpu_times, request)
+        yield from precision_notes(plan, stages.timings)
 
     for profile in stages.timings.profiles().profiles:
         if profile.member in used_models and profile.accelerator == HOSTED and profile.row_length is None:
@@ -70,14 +64,6 @@ def timing_notes(project: ProjectFolder, stages: Stages, plan: Plan, request: Pl
                 f"{profile.member} was timed on the first {SAMPLE_ROWS} rows, whose lengths are not representative. "
                 f"To time it again, delete {project.cache.path(PROFILES_FILE)} and run: {Command('check', '--yes')}",
             )
-
-
-def _float16_notes(
-    project: ProjectFolder, plan: Plan, times: Mapping[str, CoreTimes], request: PlanRequest
-) -> list[Note]:
-    is_explicit = bool(project.file.cascade)
-    tips = partial(float16_notes, plan, times, request, is_explicit=is_explicit)
-    return stored_notes(project, "float16", request, tips, plan, times, is_explicit)
 
 
 def _deployment_notes(project: ProjectFolder, plan: Plan, request: PlanRequest) -> Iterator[Note]:
@@ -139,21 +125,3 @@ def _unused_gpu_notes(project: ProjectFolder, stages: Stages, plan: Plan, unfit:
         yield from unused.without_offer([gpus for gpus in detected if gpus.accelerator not in hardware.gpus])
         yield from hidden_gpus()
     yield from unused.of_offers(named_offers(file, hardware.prices))
-
-
-def _changed_decision_notes(stages: Stages, plan: Plan) -> Iterator[Note]:
-    """Report how the cascade's decisions change on each of the plan's GPU types that has been measured."""
-    reruns = stages.timings.gpu_reruns()
-    planned_gpus = {offer.accelerator for offer in plan.offers} & stages.pricing.hardware.real_gpus
-
-    for gpu in sorted(planned_gpus):
-        replies = {}
-        for placement in plan.placements:
-            if placement.api or plan.device(placement).accelerator != gpu:
-                continue
-            for member in placement.members:
-                reply = reruns.load(member, gpu)
-                if reply is not None:
-                    replies[member] = reply
-        if replies:
-            yield changed_decisions(plan, reruns.certified, replies, gpu)

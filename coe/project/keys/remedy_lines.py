@@ -11,12 +11,16 @@ from coe.project.folder import ProjectFolder
 from coe.project.promise import Promise
 from coe.types import BEST
 from coe.types.cascades import accuracy_line
+from coe.types.variants import is_variant_of
 
 
 def guarantee_line(file: ProjectFile, *, is_label_free: bool) -> str:
     """Return the guarantee with the user's limit, and the name of a reference model if there are several."""
     limit = f"{100 * _max_loss(file.promise):g}%"
-    reference = list(file.models)[-1] if file.reference == BEST else file.reference
+    originals = [
+        name for name in file.models if not any(is_variant_of(name, other) for other in file.models.keys() - {name})
+    ]
+    reference = originals[-1] if file.reference == BEST else file.reference
     if not is_label_free:
         gain = None if file.promise is None else file.promise.accuracy.above
         return accuracy_line(-gain if gain else _max_loss(file.promise), reference)

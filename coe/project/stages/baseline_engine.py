@@ -2,6 +2,8 @@
 
 On CPUs, coe serves a transformer in the fastest engine that gives the same outputs. Its owner runs it in torch, unless
 the entry in `coe.yaml` names an engine. Such a model is therefore timed a second time, in torch.
+
+On GPUs, its owner runs it in its own precision, and without CUDA graphs.
 """
 
 from __future__ import annotations
@@ -11,7 +13,8 @@ import math
 import numpy as np
 
 from coe.cost.estimate import GIVEN_MACHINE, CoreTimes
-from coe.types import BatchTiming, Member, Profile
+from coe.project.stages.node_profiles import NodeProfiles
+from coe.types import BatchTiming, Member, Profile, Profiles
 
 ENGINE = "torch"
 
@@ -47,3 +50,30 @@ def profile_in_torch(profile: Profile, served: CoreTimes, torch: CoreTimes) -> P
         )
 
     return profile.model_copy(update={"timings": tuple(map(slow_down, profile.timings)), "engine": ENGINE})
+
+
+def gpu_profiles_as_run(served: Profiles, as_run: Profiles, nodes: NodeProfiles) -> dict[tuple[str, str], Profile]:
+    """Return the profiles on GPUs that price the baseline in place of the served ones, by model and GPU type.
+
+    Args:
+        served: The profiles of the models as coe serves them.
+        as_run: Those of the same models as their owner runs them.
+        nodes: The source of the served profiles.
+    """
+    replaced = {}
+    for profile in served.profiles:
+        times = nodes.cpu_times.get(profile.member)
+        own = as_run.find(profile.member, profile.accelerator)
+        if own is None or times is None or profile.accelerator not in nodes.hardware.real_gpus:
+            continue
+
+        key = (profile.member, profile.accelerator)
+        if nodes.half_precision_of(profile) is not None:
+            replaced[key] = own.model_copy(update={"precision": times.precision})
+        elif profile.origin == "estimated" and times.as_run_today() != _without_half(times):
+            replaced[key] = own.model_copy(update={"engine": times.engine})
+    return replaced
+
+
+def _without_half(times: CoreTimes) -> CoreTimes:
+    return times.model_copy(update={"gpu_precision": None})

@@ -9,7 +9,7 @@ from __future__ import annotations
 
 import hashlib
 import math
-from collections.abc import Callable, Collection, Mapping, Sequence
+from collections.abc import Callable, Collection, Iterator, Mapping, Sequence
 from contextlib import suppress
 from dataclasses import replace
 from functools import cached_property, partial
@@ -20,9 +20,10 @@ import numpy as np
 from coe.cascade.accuracy_bounds import bound_all, with_ladder
 from coe.cascade.borderline import Ladder, borderline_cascades, ladder_attempt
 from coe.cascade.candidates import with_cpu_student
-from coe.cascade.certify import CERTIFICATION_SPLIT, certify_all
+from coe.cascade.certify import CERTIFICATION_SPLIT, certify_all, may_serve_reference_alone
 from coe.cascade.reduced import ReducedCascades
 from coe.cascade.retesting import attempt_of, fronts_to_certify, repriced_points, tested_points, united_results
+from coe.cascade.rounding import Rounding
 from coe.cascade.rules import rule
 from coe.cascade.search import SPLIT, budget_choices, search
 from coe.cascade.simple_path import with_best_single_tier, with_simple_path
@@ -57,6 +58,7 @@ from coe.project.stages.requirements import Requirements
 from coe.project.stages.stored_advice import have_built_in_rules
 from coe.project.stages.timings import Timings
 from coe.types import Cascade, Front, Looks, Workload
+from coe.types.fingerprints import fingerprint_of
 from coe.types.tables import PredictionTable
 
 FRONT_FILE = "front.json"
@@ -116,7 +118,7 @@ class Cascades:
         if self._record_ladder(front, rungs):
             cascades = self._with_one_threshold()
 
-        ladder = self._ladder(front, rungs, promise.at_peak)
+        ladder = self._ladder(front, rungs, promise.at_peak, allows_half=self.covers_half_precision(cascades))
         added = borderline_cascades(ladder, self._requirements.load, None if written is None else written.tiers[-2].bar)
         return tuple(sorted((*cascades, *added), key=lambda cascade: cascade.members == (front.reference,)))
 
@@ -140,10 +142,33 @@ class Cascades:
     def _ladder_attempt(self, front: Front, rungs: Sequence[Cascade]) -> str:
         return ladder_attempt(front, rungs, self._predictions.table().split(CERTIFICATION_SPLIT))
 
-    def _ladder(self, front: Front, rungs: Sequence[Cascade], peak_epsilon: float) -> Ladder:
+    def _ladder(self, front: Front, rungs: Sequence[Cascade], peak_epsilon: float, *, allows_half: bool) -> Ladder:
         looks = self._error_budget().looks
+        rounding = self._rounding(rungs)
+        if not allows_half:
+            rounding = rounding.without_half_precision()
+
         with showing(self._project, "certifying"):
-            return stored_ladder(self._project.cache, front, rungs, self.table_for_plans(), peak_epsilon, looks)
+            table = self.table_for_plans()
+            return stored_ladder(self._project.cache, front, rungs, table, peak_epsilon, looks, rounding)
+
+    def covers_half_precision(self, cascades: Sequence[Cascade]) -> bool:
+        """Return whether these cascades may run in their models' half precisions. Forecasts assume that they may."""
+        half = {member.name for member in self._timings.pool().members if member.gpu_precision}
+        return all(
+            half.intersection(cascade.unmonitored.members) <= set(cascade.certificate.precisions or ())
+            for cascade in cascades
+            if cascade.certificate is not None
+        )
+
+    def _rounding(self, cascades: Sequence[Cascade]) -> Rounding:
+        """Return the reruns of the models of some cascades."""
+        return self._timings.rounding({member for cascade in cascades for member in cascade.members})
+
+    def _rounding_of(self, front: Front) -> Rounding:
+        """Return the reruns that the test of a front covers. Only the models that it may serve are run again."""
+        cascades = [point.cascade for point in tested_points(front)]
+        return self._rounding([*cascades, front.alone.cascade] if may_serve_reference_alone(front) else cascades)
 
     def _with_one_threshold(self) -> tuple[Cascade, ...]:
         self._predictions.check_assumptions()
@@ -178,10 +203,14 @@ class Cascades:
         if front.is_for_budget:  # a budget has no limit to test it against
             return None
 
+        rounding = self._rounding([cascade])
+        if not self.covers_half_precision([cascade]):
+            rounding = rounding.without_half_precision()
+
         def compute() -> Cascade | None:
-            key = front.fingerprint()
+            key = fingerprint_of((front, rounding))
             if key not in self._reduced:
-                self._reduced[key] = ReducedCascades(front, self._predictions.table())
+                self._reduced[key] = ReducedCascades(front, self._predictions.table(), rounding)
             return self._reduced[key].certify(cascade, without)
 
         if not _has_built_in_rules(front):
@@ -189,7 +218,7 @@ class Cascades:
 
         absent = sorted(without)
         name = f"reduced-{digest(cascade.members, absent)[:16]}"
-        inputs = (front, self._predictions.table(), cascade, absent)
+        inputs = (front, self._predictions.table(), cascade, absent, rounding)
         return self._project.cache.get_result(name, Cascade | None, inputs, compute)
 
     def _front_of(self, cascade: Cascade) -> Front:
@@ -251,7 +280,7 @@ class Cascades:
         tiers = self._parse_tiers([TierEntry(ask=(model,)) for model in models])
 
         front = self._written(tiers).front(workload.max_accuracy_loss)
-        *passed, reference = certify_all(front, table, self._error_budget().looks)
+        *passed, reference = certify_all(front, table, self._error_budget().looks, self._rounding_of(front))
         return tuple(passed) if front.candidates else (reference,)
 
     def front(self) -> Front:
@@ -509,36 +538,42 @@ class Cascades:
         attempt = attempt_of(front, self._predictions.table().split(CERTIFICATION_SPLIT))
         return attempt if attempt in self._error_budget().looks.questions else None
 
-    def _test_all(self, fronts: Sequence[Front], current: Front, looks: Looks, name: str) -> tuple[Cascade, ...]:
+    def _test_all(
+        self, fronts: Sequence[Front], current: Front, looks: Looks, name: str, *, allows_half: bool = True
+    ) -> tuple[Cascade, ...]:
         """Return the cascades of several fronts that pass, at the current front's costs. Only the last may be new."""
         results: list[tuple[Front, Sequence[Cascade]]] = []
 
         # The last is tested first, so that every certificate lists all attempts that share its delta.
         for number, front in reversed(list(enumerate(fronts))):
-            passed = self._test(front, looks, f"{name}-{number}")
+            passed = self._test(front, looks, f"{name}-{number}", allows_half=allows_half)
             looks = _looks_of(passed)
             results.insert(0, (front, passed))
 
         return passed if list(fronts) == [current] else united_results(results, current)
 
-    def _test(self, front: Front, looks: Looks, name: str) -> tuple[Cascade, ...]:
+    def _test(self, front: Front, looks: Looks, name: str, *, allows_half: bool) -> tuple[Cascade, ...]:
         """Return the cascades that pass. The result is stored under a name, but the test is not recorded."""
         table = self._predictions.table()
         test = bound_all if front.is_for_budget else certify_all
+        rounding = self._rounding_of(front)
+        if not allows_half:
+            rounding = rounding.without_half_precision()
 
         def compute() -> tuple[Cascade, ...]:
             with showing(self._project, "certifying"):
-                return tuple(map(_without_recall_losses, test(front, table, looks)))
+                return tuple(map(_without_recall_losses, test(front, table, looks, rounding)))
 
         if not _has_built_in_rules(front):
             return compute()
 
         cache = self._project.cache
-        passed = cache.get_result(name, tuple[Cascade, ...], (front, table, looks), compute)
+        passed = cache.get_result(name, tuple[Cascade, ...], (front, table, looks, rounding), compute)
 
         # The next call comes with this test on record, and has the same result.
         if _looks_of(passed) != looks:
-            cache.get_result(name, tuple[Cascade, ...], (front, table, _looks_of(passed)), lambda: passed)
+            arguments = (front, table, _looks_of(passed), rounding)
+            cache.get_result(name, tuple[Cascade, ...], arguments, lambda: passed)
         return passed
 
     def _error_budget(self) -> ErrorBudget:
@@ -603,7 +638,15 @@ class Cascades:
         explicit = tuple(tier.choices[0] for tier in tiers)
         front = files.read(cache.path(front_file), Front)
         fronts = self._recorded_fronts(front_file) or [front]
-        for cascade in self._test_all(fronts, front, looks, f"certified-{Path(front_file).stem}"):
+        name = f"certified-{Path(front_file).stem}"
+
+        # A cascade may have been pasted before half precision was tested, and then keeps its certificate without it.
+        def certified() -> Iterator[Cascade]:
+            yield from self._test_all(fronts, front, looks, name)
+            if self._rounding_of(front).precisions(self._predictions.table().members) and front.method != "written":
+                yield from self._test_all(fronts, front, looks, f"{name}-unrounded", allows_half=False)
+
+        for cascade in certified():
             if cascade.members == (front.reference,) and front.epsilon < 0:
                 continue  # it has no gain
 
@@ -615,11 +658,15 @@ class Cascades:
     def _not_certified(self, front: Front, reference: Cascade) -> NotCertified:
         """Return the error for an explicit cascade of which only the reference model passed."""
         assert reference.certificate is not None
+        rounding = self._rounding_of(front)
         reason = explain_failure(
             front,
             reference,
             self._predictions.table().split(CERTIFICATION_SPLIT),
-            find_limit=partial(self._explicit_cascade().certifiable_loss, reference.certificate.looks),
+            rounding.without_half_precision(),
+            find_limit=partial(
+                self._explicit_cascade().certifiable_loss, reference.certificate.looks, rounding=rounding
+            ),
             is_label_free=self._project.file.is_label_free,
         )
         return NotCertified(reason, front.candidates[0].cascade)

@@ -8,7 +8,7 @@ the file that it names. What the running service measures is applied later, by `
 from __future__ import annotations
 
 from collections.abc import Collection, Iterator, Mapping, Sequence
-from dataclasses import dataclass
+from dataclasses import dataclass, replace
 from datetime import date
 
 import numpy as np
@@ -25,7 +25,7 @@ from coe.project.keys.timings_key import imported_profiles, stated_timings, timi
 from coe.project.stages.pricing import Hardware
 from coe.types import BatchTiming, Pool, Profile
 from coe.types.notes import Note
-from coe.types.variants import is_variant_of
+from coe.types.variants import HalfPrecision, is_variant_of
 
 MIN_GPU_SPEEDUP = 2.0
 """The speedup over one core above which an opaque model, such as a Python function, is assumed to have used a GPU."""
@@ -41,6 +41,35 @@ class NodeProfiles:
     cpu_times: Mapping[str, CoreTimes]
     """The times on one core of each model that is not hosted."""
 
+    def with_precisions(self, precisions: Mapping[str, HalfPrecision]) -> NodeProfiles:
+        """Return the source of the profiles in which some models have these precisions on GPUs."""
+        if not precisions:
+            return self
+
+        cpu_times = {
+            name: times.model_copy(update={"gpu_precision": precisions.get(name)})
+            for name, times in self.cpu_times.items()
+        }
+        return replace(self, cpu_times=cpu_times)
+
+    @property
+    def has_half_precision(self) -> bool:
+        """Whether any model runs in another precision than its own on some GPU."""
+        return any(times.gpu_precision for times in self.cpu_times.values())
+
+    def half_precision_of(self, profile: Profile) -> HalfPrecision | None:
+        """Return the half precision in which a profile's model runs on its accelerator, or None for its own."""
+        times = self.cpu_times.get(profile.member)
+        if times is None or profile.accelerator not in self.hardware.real_gpus:
+            return None
+
+        variant = times.variant_on(accelerators.find(profile.accelerator))
+        return None if variant == times.variant else times.gpu_precision
+
+    def is_in_precision(self, measured: Profile) -> bool:
+        """Return whether a measurement was taken in the precision that its model has on that accelerator."""
+        return measured.precision == self.half_precision_of(measured)
+
     def merge(self, measured: Sequence[Profile] = ()) -> list[Profile]:
         """Return the best available profile of each model on each accelerator.
 
@@ -48,7 +77,7 @@ class NodeProfiles:
             measured: Profiles that were measured on a cluster.
 
         Raises:
-            InvalidInput: `timings` has entries for a hosted model, or names a file of which nothing applies.
+            InvalidInput: `timings` has entries for a hosted model.
         """
         if not self.cpu_times:
             return []
@@ -149,12 +178,13 @@ class NodeProfiles:
                 continue
 
             entries = f"timings: the entries for {profile.member} on {profile.accelerator}"
-            if not self._for_matching_variants(profile):
+            runs_in = times.variant_on(accelerators.find(profile.accelerator))
+            is_for_baseline = runs_in != times.variant and profile.precision in (None, times.precision)
+            if not self._for_matching_variants(profile) and not is_for_baseline:
                 variant = " with ".join(filter(None, (profile.precision, profile.engine)))
                 yield Note(
                     "timing_of_other_variant",
-                    f"{entries} were measured in {variant}, but the model runs in {times.variant}, so they are not "
-                    "used.",
+                    f"{entries} were measured in {variant}, but the model runs in {runs_in}, so they are not used.",
                 )
             elif profile.precision is None and times.uses_gpu:
                 yield Note(
@@ -198,8 +228,7 @@ class NodeProfiles:
         """Yield the profiles that `timings` gives. Stated latencies take their memory and overhead from `fallbacks`."""
         file = self.project.file
         servers = {member.name for member in self.pool.members if member.traits.has_own_timer}
-        if any(profile.member not in servers for profile in imported_profiles(self.project)):
-            yield from self._applicable_imports()
+        yield from self._applicable_imports()
 
         for (model, key), seconds in stated_timings(file).items():
             if key == CORE or model in servers:
@@ -236,14 +265,19 @@ class NodeProfiles:
 
     def _applicable_imports(self) -> list[Profile]:
         """Return the imported profiles that apply to these models on these instance types."""
-        imported = imported_profiles(self.project)
         applicable: list[Profile] = []
-        for profile in imported:
+        for profile in imported_profiles(self.project):
             accelerator = self.hardware.resolve(profile.accelerator)
             if accelerator is not None:
                 applicable += self._for_matching_variants(profile.model_copy(update={"accelerator": accelerator}))
-        if applicable:
-            return applicable
+        return applicable
+
+    def require_applicable_imports(self) -> None:
+        """Raise `InvalidInput` if `timings` names a file of which nothing applies."""
+        imported = imported_profiles(self.project)
+        servers = {member.name for member in self.pool.members if member.traits.has_own_timer}
+        if not self.cpu_times or all(profile.member in servers for profile in imported) or self._applicable_imports():
+            return
 
         variant_mismatch = next(self.variant_notes(self.cpu_times), "")
         if variant_mismatch:
@@ -254,7 +288,7 @@ class NodeProfiles:
         # Timings of the right models on other GPUs only get a note.
         is_for_other_gpus = all(self.hardware.resolve(profile.accelerator) is None for profile in imported)
         if is_for_other_gpus and any(profile.member in self.cpu_times for profile in imported):
-            return []
+            return
 
         models = ", ".join(sorted(self.cpu_times))
         accelerators = ", ".join(sorted(self.hardware.accelerators))
@@ -267,10 +301,13 @@ class NodeProfiles:
         times = self.cpu_times.get(imported.member)
         if times is None:
             return []
+
+        engine = imported.engine if imported.accelerator in self.hardware.gpus else None
+        if (half_precision := self.half_precision_of(imported)) is not None:
+            return [imported] if imported.precision == half_precision and engine in (None, times.engine) else []
         if not times.uses_gpu or (imported.precision is None and imported.engine is None):
             return [imported]
 
-        engine = imported.engine if imported.accelerator in self.hardware.gpus else None
         return [
             imported.model_copy(update={"member": name})
             for name, variant in self.cpu_times.items()

@@ -8,6 +8,7 @@ from decimal import ROUND_CEILING, Context
 from coe.cascade.certify import initial_levels
 from coe.cascade.counts import PairedCounts, class_losses, class_passes
 from coe.cascade.evaluate import collapsed_class, recall_by_class, route
+from coe.cascade.rounding import Rounding
 from coe.errors import CannotCertify
 from coe.types import Cascade, Front, IntArray
 from coe.types.cascades import points
@@ -35,6 +36,7 @@ def explain_failure(
     front: Front,
     reference: Cascade,
     sample: PredictionTable,
+    rounding: Rounding,
     *,
     find_limit: Callable[[float], float | None],
     is_label_free: bool,
@@ -45,6 +47,7 @@ def explain_failure(
         front: The configurations that were tested.
         reference: The reference model alone, which carries the result of the test.
         sample: The predictions for the certification rows.
+        rounding: The models' outputs for them on GPUs.
         find_limit: Returns a limit of at least its argument at which the cascade would pass, if there is one.
         is_label_free: Whether the guarantee is `differs`.
     """
@@ -54,7 +57,7 @@ def explain_failure(
     assert comparison is not None
 
     cascade = front.candidates[0].cascade
-    answers = route(cascade, sample).answer
+    answers = rounding.reliable_answers(cascade, sample)
     counts = PairedCounts.from_answers(answers, sample, front.reference, front.claim, front.strata_limits)
     level = initial_levels(front, certificate.tested_at)[0]
     bound = counts.upper_bound(level, front.epsilon)
@@ -75,6 +78,10 @@ def explain_failure(
             f"{comparison.reference_accuracy:.1%}), at most {points(bound)} lower {confidence} "
             f"{points(front.epsilon)}."
         )
+
+    if changed := int((answers != route(cascade, sample).answer).sum()):
+        gpus = " or ".join(rounding.gpus(cascade.members))
+        sentences.append(f"That counts {changed:,} rows as wrong whose answer is another one on the {gpus}.")
 
     sentences += _failed_classes(answers, sample, front, level)[:MAX_CLASSES]
 

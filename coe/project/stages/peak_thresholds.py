@@ -6,6 +6,7 @@ from collections.abc import Sequence
 from functools import partial
 
 from coe.cascade.borderline import Ladder, certify_ladder, ladder_cascades, with_written_rung
+from coe.cascade.rounding import Rounding
 from coe.project.cache import ProjectCache
 from coe.project.file import ProjectFile
 from coe.project.stages.stored_advice import have_built_in_rules
@@ -47,9 +48,10 @@ def stored_ladder(
     table: PredictionTable,
     peak_epsilon: float,
     looks: Looks,
+    rounding: Rounding,
 ) -> Ladder:
     """Return `certify_ladder`. Its result is stored, but its attempt is not recorded."""
-    compute = partial(certify_ladder, front, rungs, table, peak_epsilon, looks)
+    compute = partial(certify_ladder, front, rungs, table, peak_epsilon, looks, rounding)
     if not have_built_in_rules(rungs):
         return compute()
-    return cache.get_result("ladder", Ladder, (front, tuple(rungs), table, peak_epsilon, looks), compute)
+    return cache.get_result("ladder", Ladder, (front, tuple(rungs), table, peak_epsilon, looks, rounding), compute)

@@ -53,7 +53,7 @@ from coe.project.stages.stored_advice import (
 )
 from coe.project.stages.stored_baseline import store_baseline_inputs
 from coe.project.stages.stored_simulations import reusing_simulations
-from coe.project.stages.timings import Timings
+from coe.project.stages.timings import HALF_PROFILES_FILE, Timings
 from coe.types import Cascade, Plan, Pool, Prices
 from coe.types.observations import Observations, ObservedReach
 
@@ -114,10 +114,11 @@ class Plans:
     def request(self, cascades: Sequence[Cascade], load: Load = None) -> PlanRequest:
         """Return the project's request for a plan of these cascades, optionally at another load."""
         project = self.project
-        prices = self.pricing.deployments.at_speeds(self.prices, self.timings.profiles)
+        timings = self.timings_for(cascades)
+        prices = self.pricing.deployments.at_speeds(self.prices, timings.profiles)
         workload = self.requirements.workload(load)
         workload = workload.model_copy(update={"payload": self.requirements.payload, "sites": self.requirements.sites})
-        pins = parse_placement(project.file.placement, prices, self.timings.profiles(), location(project, "placement"))
+        pins = parse_placement(project.file.placement, prices, timings.profiles(), location(project, "placement"))
 
         # Another load is another peak of the same shape.
         curve = self.requirements.load.with_peak(workload.rate_per_s)
@@ -130,16 +131,16 @@ class Plans:
 
         table = self.cascades.table_for_plans()
         request = PlanRequest(
-            self._published_pool(),
+            self._published_pool(timings.pool()),
             reweighted(table.split(SPLIT), self.observed_reaches()),
-            self.timings.profiles(),
+            timings.profiles(),
             prices,
             workload,
             pins,
             cascades=tuple(cascades) if workload.budget is None else most_accurate_first(cascades, table),
             budget=workload.budget,
             max_rent_usd_per_hour=max_rent_usd_per_hour,
-            baseline_profiles=self.timings.baseline_profiles(),
+            baseline_profiles=timings.baseline_profiles(),
             load=None if curve.kind == "constant" else curve,
             scaling=scaling,
             has_audits=project.file.asks_for_audits,
@@ -158,6 +159,10 @@ class Plans:
         if project.file.promise is not None and project.file.promise.target_utilization == "auto":
             request = self._with_automatic_target(request)
         return request if self.assumptions is None else self.assumptions.apply(request)
+
+    def timings_for(self, cascades: Sequence[Cascade]) -> Timings:
+        """Return the timings in the precisions that the certificates of all these cascades cover."""
+        return self.timings if self.cascades.covers_half_precision(cascades) else self.timings.in_own_precisions
 
     def _with_automatic_target(self, request: PlanRequest) -> PlanRequest:
         """Return a request whose models, including the baseline's, have the target of `target_utilization: auto`."""
@@ -240,9 +245,8 @@ class Plans:
             write=files.write,
         )
 
-    def _published_pool(self) -> Pool:
+    def _published_pool(self, pool: Pool) -> Pool:
         """Return the pool for a plan, which reaches cluster files, ledgers and the service's clients."""
-        pool = self.students.pool
         if not pool.columns:
             return pool
 
@@ -290,7 +294,8 @@ class Plans:
         cache = self.project.cache
 
         # These calls bring the two files up to date before they are hashed.
-        self.timings.profiles()
+        timings = self.timings_for(request.cascades)
+        profiles = timings.profiles()
         self.predictions.table()
 
         inputs = {
@@ -303,7 +308,9 @@ class Plans:
         }
         if len(self.project.file.cascade) == 1:
             inputs[EXPLICIT_CASCADE] = digest(self.project.file.cascade)
-        if (baseline_profiles := self.timings.baseline_profiles()) is not None:
+        if any(member.gpu_precision for member in request.pool.members):
+            inputs[HALF_PROFILES_FILE] = profiles.fingerprint()
+        if (baseline_profiles := timings.baseline_profiles()) is not None:
             inputs["timings of the baseline"] = baseline_profiles.fingerprint()
         if request.member_targets:
             inputs[AUTOMATIC_TARGET] = describe_targets(request.member_targets)
@@ -320,7 +327,11 @@ class Plans:
 
     def _undated_fingerprints(self, request: PlanRequest) -> dict[str, str]:
         """Return fingerprints without dates and load times, so that equal inputs give an equal plan in any checkout."""
-        timings = {PROFILES_FILE: self.timings.profiles(), "timings of the baseline": self.timings.baseline_profiles()}
+        served = self.timings_for(request.cascades)
+        timings = {PROFILES_FILE: served.profiles(), "timings of the baseline": served.baseline_profiles()}
+        if any(member.gpu_precision for member in request.pool.members):
+            timings[HALF_PROFILES_FILE] = timings[PROFILES_FILE]
+
         fingerprints = {
             name: digest(profiles.model_dump_json(exclude={"profiles": {"__all__": {"date", "load_s"}}}))
             for name, profiles in timings.items()

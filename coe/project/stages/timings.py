@@ -1,21 +1,26 @@
 """The stage that times a project's models. Its results are cached in `.coe/timings/` and `.coe/profiles.yaml`.
 
+That file describes the models in their own precisions. `half-profiles.yaml` beside it describes them as plans serve
+them, if some run in half precision. So no measurement replaces, or counts for, one in another precision.
+
 A model is timed again on this machine if it, its library or the sampled rows change. Measurements on a cluster and of
 hosted models cost money, so they stay valid for other rows of about the same cost.
 """
 
 from __future__ import annotations
 
-from collections.abc import Mapping, Sequence
+from collections.abc import Collection, Mapping, Sequence
 from contextlib import nullcontext, suppress
 from dataclasses import dataclass, replace
 from datetime import date
-from functools import cached_property
+from functools import cached_property, partial
+from pathlib import Path
 from typing import Any
 
 from numpy.typing import NDArray
 
-from coe.cascade.certify import CERTIFICATION_SPLIT
+from coe.cascade.rounding import NO_ROUNDING, Rounding
+from coe.cascade.search import SPLIT, most_accurate
 from coe.cost import accelerators
 from coe.cost.estimate import GIVEN_MACHINE, CoreTimes
 from coe.cost.fees import HOSTED, hosted_model
@@ -24,6 +29,7 @@ from coe.errors import CoeError, InvalidInput, Problem
 from coe.io.data.lengths import item_lengths
 from coe.io.storage import files
 from coe.io.storage.migrations.core_times import RECOUNT_INPUTS, has_outdated_counts, lacks_step_shares
+from coe.members.base import BatchReply
 from coe.members.code import fingerprint
 from coe.members.devices import local_hardware
 from coe.members.devices.fitness import GpuFitness
@@ -39,24 +45,25 @@ from coe.members.students.training import text_encoder_recipe
 from coe.placement.corrections import corrected_profiles, is_written
 from coe.placement.evidence import model_version
 from coe.placement.stored_timings import Estimates, current_timings
-from coe.project.cache import digest
+from coe.project.cache import digest, file_digest
 from coe.project.entries import Place
 from coe.project.file import CORE
 from coe.project.folder import ProjectFolder, announce, location
 from coe.project.keys.sharing_key import apply_sharing_key
 from coe.project.keys.timings_key import imported_profiles, stated_timings
 from coe.project.progress import UnevenStep
-from coe.project.stages.baseline_engine import in_torch, is_accelerated, profile_in_torch
+from coe.project.stages.baseline_engine import gpu_profiles_as_run, in_torch, is_accelerated, profile_in_torch
 from coe.project.stages.distillation import Distillation
-from coe.project.stages.gpu_reruns import GpuReruns
+from coe.project.stages.gpu_reruns import rows_of
 from coe.project.stages.node_profiles import NodeProfiles
 from coe.project.stages.observations import stored_observations
+from coe.project.stages.precisions import Precisions
 from coe.project.stages.predictions import Predictions
 from coe.project.stages.pricing import PROFILES_FILE, Hardware, Pricing
 from coe.project.stages.prompted_models import SCORING_VERSION
 from coe.project.stages.server_profiles import ServerProfiles
 from coe.project.stages.unused_gpus import how_to_time
-from coe.types import Member, Offer, Pool, Profile, Profiles
+from coe.types import BEST, Member, Offer, Pool, Profile, Profiles
 from coe.types.observations import ObservedTiming
 
 TIMED_REQUESTS = (MIN_RUNS + WARM_UP_RUNS) * sum(BATCH_SIZES)
@@ -69,6 +76,8 @@ NOISE_FACTOR = 1.25
 """A new timing within this factor of the stored one confirms it."""
 SIMILAR_ROWS_FACTOR = 1.5
 """A paid measurement stays valid for other rows whose length and CPU time are within this factor."""
+
+HALF_PROFILES_FILE = "half-profiles.yaml"
 
 _PROFILING = UnevenStep("profiling the models")
 _BRIEF_S = 0.1
@@ -231,6 +240,19 @@ class CpuTimer:
         return None
 
 
+def _only_gpus(hardware: Hardware) -> Hardware:
+    offers = tuple(offer for offer in hardware.prices.offers if offer.accelerators_per_node)
+    return replace(hardware, prices=hardware.prices.model_copy(update={"offers": offers}))
+
+
+def _write_profiles(profiles: Profiles, path: Path) -> None:
+    files.write(path, profiles)
+
+
+def _file_of(nodes: NodeProfiles) -> str:
+    return HALF_PROFILES_FILE if nodes.has_half_precision else PROFILES_FILE
+
+
 def _is_on_cpus(place: Place, hardware: Hardware) -> bool:
     """Return whether a written placement rules out GPUs."""
     cpus = {"cpu", *(offer.node_type.lower() for offer in hardware.prices.offers if not offer.accelerators_per_node)}
@@ -242,15 +264,43 @@ class Timings:
     """The profiles of a project's models on its instance types, and of its hosted models.
 
     The `students` stage supplies the data and the pool of all models: the distilled students and those of `coe.yaml`.
+    Without `allows_half`, they all keep their own precisions.
     """
 
     def __init__(
-        self, project: ProjectFolder, pricing: Pricing, students: Distillation, predictions: Predictions
+        self,
+        project: ProjectFolder,
+        pricing: Pricing,
+        students: Distillation,
+        predictions: Predictions,
+        *,
+        allows_half: bool = True,
     ) -> None:
+        self._allows_half = allows_half
         self._project = project
         self._pricing = pricing
         self._students = students
         self._predictions = predictions
+
+    @cached_property
+    def in_own_precisions(self) -> Timings:
+        """The timings for a plan whose certificate covers no half precision."""
+        return Timings(self._project, self._pricing, self._students, self._predictions, allows_half=False)
+
+    def precisions(self) -> Precisions:
+        """Return the choice of the networks' half precisions."""
+        return self._precisions_of(self._node_profiles(self._model_versions()))
+
+    def pool(self) -> Pool:
+        """Return the models as they are timed and served, each with its `gpu_precision`."""
+        pool = self._students.pool
+        chosen = self.precisions().chosen if self._allows_half and self._may_run_in_half else {}
+        members = (member.model_copy(update={"gpu_precision": chosen.get(member.name)}) for member in pool.members)
+        return pool.model_copy(update={"members": tuple(members)}) if chosen else pool
+
+    def rounding(self, models: Collection[str]) -> Rounding:
+        """Return the reruns of these models that a certificate must cover."""
+        return self.precisions().rounding(models) if self._pricing.hardware.real_gpus else NO_ROUNDING
 
     def profiles(self) -> Profiles:
         """Return every model's profile on every instance type, corrected by what the service has measured.
@@ -293,29 +343,43 @@ class Timings:
     def versions_for_speed(self) -> dict[str, str]:
         """Return the `model_version` of each model."""
         versions = self._model_versions()
-        return {member.name: model_version(member, versions[member.name]) for member in self._students.pool.members}
+        return {member.name: model_version(member, versions[member.name]) for member in self.pool().members}
 
     def baseline_profiles(self) -> Profiles | None:
         """Return the profiles of the models as their owner runs them, or None if coe serves all of them that way."""
-        if not any(member.traits.loads_hub_model for member in self._students.pool.members):
+        if not any(member.traits.has_precision for member in self._students.pool.members):
             return None
 
         profiles = self.profiles()
         nodes = self.node_profiles()
         served = nodes.cpu_times
         accelerated = [m for m in nodes.pool.members if m.name in served and is_accelerated(m, served[m.name])]
-        if not accelerated:
-            return None
-
         torch_times = {member.name: self._time_in_torch(member) for member in accelerated}
         cpus = {offer.cpu_side.accelerator for offer in nodes.hardware.prices.offers}
+        on_gpus = self._gpu_profiles_as_run(nodes, profiles)
+
         as_run = [
             profile_in_torch(profile, served[profile.member], torch_times[profile.member])
             if profile.member in torch_times and profile.accelerator in cpus and profile.origin != "imported"
-            else profile
+            else on_gpus.get((profile.member, profile.accelerator), profile)
             for profile in profiles.profiles
         ]
         return None if tuple(as_run) == profiles.profiles else Profiles(profiles=tuple(as_run))
+
+    def _gpu_profiles_as_run(self, nodes: NodeProfiles, served: Profiles) -> dict[tuple[str, str], Profile]:
+        as_run = replace(nodes, cpu_times={name: times.as_run_today() for name, times in nodes.cpu_times.items()})
+        if as_run.cpu_times == nodes.cpu_times or not nodes.hardware.real_gpus:
+            return {}
+
+        def compute() -> Profiles:
+            measured = self._measurements_for(as_run, self._model_versions())
+            return Profiles(
+                profiles=tuple(with_size_curves(p, as_run.cpu_times[p.member]) for p in as_run.merge(measured))
+            )
+
+        cache = self._project.cache
+        inputs = (as_run.cpu_times, file_digest(cache.path(PROFILES_FILE)))
+        return gpu_profiles_as_run(served, cache.get_result("profiles-as-run", Profiles, inputs, compute), nodes)
 
     def _time_in_torch(self, member: Member) -> CoreTimes:
         copy = in_torch(member)
@@ -348,7 +412,7 @@ class Timings:
         """
         hardware = self._pricing.hardware
         prices = hardware.prices.model_copy(update={"offers": (offer,)})
-        profiles, _ = self._profile_on_cluster(address, replace(hardware, prices=prices))
+        profiles, _ = self._profile_on_cluster(address, replace(hardware, prices=prices), self.pool())
         return profiles
 
     def servers(self) -> list[ServerProfiles]:
@@ -358,7 +422,8 @@ class Timings:
 
     def node_profiles(self) -> NodeProfiles:
         """Time the models on this machine if necessary, and return the source of their profiles on nodes."""
-        return self._node_profiles(self._model_versions())
+        nodes = self._node_profiles(self._model_versions())
+        return nodes.with_precisions(self._precisions_of(nodes).chosen) if self._allows_half else nodes
 
     def gpu_fitness(self) -> dict[str, GpuFitness]:
         """Return the fitness of each network of `coe.yaml`, or nothing if no instance type has a GPU."""
@@ -368,11 +433,6 @@ class Timings:
         versions = self._model_versions()
         networks = (member for member in self._pricing.gpu_capable_members() if member.traits.uses_gpu)
         return {member.name: self._timer.fitness(member, versions[member.name]) for member in networks}
-
-    def gpu_reruns(self) -> GpuReruns:
-        """Return the store of the models' outputs on GPUs."""
-        certification_sample = self._predictions.table().split(CERTIFICATION_SPLIT)
-        return GpuReruns(self._project, certification_sample, self._students.data_fingerprint, self._model_versions())
 
     @cached_property
     def _timer(self) -> CpuTimer:
@@ -393,10 +453,30 @@ class Timings:
         cpu_times = apply_sharing_key(self._project.file, self._timer.time_models(versions, hardware))
         return NodeProfiles(self._project, self._students.pool, hardware, cpu_times)
 
+    @property
+    def _may_run_in_half(self) -> bool:
+        has_networks = any(member.traits.has_precision for member in self._students.pool.members)
+        return has_networks and bool(self._pricing.hardware.real_gpus)
+
+    def _precisions_of(self, nodes: NodeProfiles) -> Precisions:
+        return Precisions(
+            self._project, nodes.hardware, self._students, self._predictions, nodes.cpu_times, self._model_versions()
+        )
+
     def _cached_profiles(self) -> Profiles:
-        project = self._project
         versions = self._model_versions()
         nodes = self._node_profiles(versions)
+        half_nodes = nodes.with_precisions(self._precisions_of(nodes).chosen)
+
+        # Imported timings may describe only the half precision.
+        half_nodes.require_applicable_imports()
+
+        own = self._stored_profiles(nodes, versions)
+        return own if half_nodes is nodes or not self._allows_half else self._stored_profiles(half_nodes, versions)
+
+    def _stored_profiles(self, nodes: NodeProfiles, versions: Mapping[str, str]) -> Profiles:
+        """Return the profiles in the precisions of `nodes`. Those in the models' own must be up to date first."""
+        project = self._project
         offers = nodes.hardware.profiled.offers
 
         inputs = {f"model {name}": version for name, version in versions.items()}
@@ -409,11 +489,13 @@ class Timings:
             inputs["memory"] = digest(project.file.memory_gib)
         inputs |= {f"server {server.member.name}": server.fingerprint() for server in self.servers()}
         inputs |= {f"deployment {profile.member}": digest(profile.timings) for profile in self._deployment_profiles()}
+        if nodes.has_half_precision:
+            inputs[PROFILES_FILE] = file_digest(project.cache.path(PROFILES_FILE))
 
         return project.cache.get(
-            PROFILES_FILE,
+            _file_of(nodes),
             inputs,
-            compute=lambda: self._all_profiles(nodes, self._valid_measurements(versions, nodes.cpu_times)),
+            compute=lambda: self._all_profiles(nodes, self._measurements_for(nodes, versions)),
             read=lambda path: files.read(path, Profiles),
             write=files.write,
         )
@@ -469,24 +551,45 @@ class Timings:
     # --- Measurements -------------------------------------------------------------------------------------------------
 
     def _measure_and_store(self, address: str) -> None:
-        cache = self._project.cache
         self._cached_profiles()  # brings the recorded inputs up to date
-        inputs = cache.recorded_inputs(PROFILES_FILE)
-        versions = self._model_versions()
-        nodes = self._node_profiles(versions)
+        hardware = self._pricing.hardware
+        pool = self.pool()
+        new, errors = self._profile_on_cluster(address, hardware, pool)
 
-        new, errors = self._profile_on_cluster(address, nodes.hardware)
+        # A saving must not compare a measurement with an estimate.
+        reference = next((m for m in pool.members if m.name == self._reference and m.gpu_precision), None)
+        if reference is not None and any(profile.member == reference.name and profile.precision for profile in new):
+            as_it_is = pool.model_copy(update={"members": (self._students.pool.member(reference.name),)})
+            with suppress(CoeError):  # it may fit only in half precision
+                new += self._profile_on_cluster(address, _only_gpus(hardware), as_it_is)[0]
 
-        measured = self._valid_measurements(versions, nodes.cpu_times)
-        measured += [self._with_row_costs(profile, nodes.cpu_times[profile.member]) for profile in new]
-        profiles = self._all_profiles(nodes, measured)
-        cache.store(PROFILES_FILE, inputs, lambda path: files.write(path, profiles))
+        self._store_measurements(new)
         if errors:
             announce(self._project, "The other models' timings were stored.")
             raise errors[0]
 
-    def _profile_on_cluster(self, address: str, hardware: Hardware) -> tuple[list[Profile], list[CoeError]]:
-        """Run the models on a cluster. Return their profiles, except on simulated GPUs, and the errors of the rest."""
+    @property
+    def _reference(self) -> str:
+        named = self._project.file.reference
+        return most_accurate(self._predictions.table().split(SPLIT)) if named == BEST else named
+
+    def _store_measurements(self, new: Sequence[Profile]) -> None:
+        """Add each measurement to the file of its precision."""
+        cache = self._project.cache
+        versions = self._model_versions()
+        own_nodes = self._node_profiles(versions)
+        half_nodes = own_nodes.with_precisions(self._precisions_of(own_nodes).chosen)
+
+        for name, nodes in {_file_of(nodes): nodes for nodes in (own_nodes, half_nodes)}.items():
+            self._stored_profiles(nodes, versions)
+            measured = self._measurements_for(nodes, versions)
+            measured += [self._with_row_costs(p, nodes.cpu_times[p.member]) for p in new if nodes.is_in_precision(p)]
+
+            profiles = self._all_profiles(nodes, measured)
+            cache.store(name, cache.recorded_inputs(name), partial(_write_profiles, profiles))
+
+    def _profile_on_cluster(self, address: str, hardware: Hardware, pool: Pool) -> tuple[list[Profile], list[CoeError]]:
+        """Run a pool's models on a cluster. Return their profiles, except on simulated GPUs, and any errors."""
         from coe.project.code_packages import packages
         from coe.serving.cluster.profile import profile_members  # imports Ray
 
@@ -503,7 +606,13 @@ class Timings:
             errors.append(error)
             announce(project, f"Skipped {member.name} on {offer.node_type}: {str(error).rstrip('.')}.")
 
-        pool = self._students.pool
+        nodes = self._node_profiles(self._model_versions())
+        nodes = nodes.with_precisions({m.name: m.gpu_precision for m in pool.members if m.gpu_precision})
+        reruns = self.precisions().reruns
+
+        def save_rerun(profile: Profile, reply: BatchReply) -> None:
+            reruns.save(profile.member, profile.accelerator, nodes.half_precision_of(profile), reply)
+
         on_nodes = tuple(member for member in pool.members if not member.traits.has_own_timer)
         profiles = profile_members(
             pool.model_copy(update={"members": on_nodes}),
@@ -515,8 +624,8 @@ class Timings:
             today=date.today().isoformat(),
             progress=lambda done, total: project.progress(_PROFILING, done, total),
             code=upload_code,
-            rows=self.gpu_reruns().rows_to_rerun(self._students.data) if real_gpus else None,
-            repeated=lambda profile, reply: self.gpu_reruns().save(profile, reply),  # the GPU's outputs for `rows`
+            rows=rows_of(reruns.certified, self._students.data).x if real_gpus else None,
+            repeated=save_rerun,
             skip=skip,
         ).profiles
 
@@ -524,17 +633,30 @@ class Timings:
         if simulated:
             names = ", ".join(sorted(simulated))
             announce(project, f"The cluster only simulates {names}, so plans keep using estimates for that hardware.")
-        return [profile for profile in profiles if profile.accelerator not in simulated], errors
 
-    def _valid_measurements(self, versions: Mapping[str, str], cpu_times: Mapping[str, CoreTimes]) -> list[Profile]:
+        real = (profile for profile in profiles if profile.accelerator not in simulated)
+        return [profile.model_copy(update={"precision": nodes.half_precision_of(profile)}) for profile in real], errors
+
+    def _measurements_for(self, nodes: NodeProfiles, versions: Mapping[str, str]) -> list[Profile]:
+        """Return the valid measurements that were taken in the precisions of `nodes`."""
+        measured = self._valid_measurements(PROFILES_FILE, versions, nodes.cpu_times)
+        if nodes.has_half_precision:
+            measured += [
+                p for p in self._valid_measurements(HALF_PROFILES_FILE, versions, nodes.cpu_times) if p.precision
+            ]
+        return [profile for profile in measured if nodes.is_in_precision(profile)]
+
+    def _valid_measurements(
+        self, name: str, versions: Mapping[str, str], cpu_times: Mapping[str, CoreTimes]
+    ) -> list[Profile]:
         """Return the stored measurements, of clusters and hosted models, that hold for the current models and rows."""
         cache = self._project.cache
-        recorded = cache.recorded_inputs(PROFILES_FILE)
+        recorded = cache.recorded_inputs(name)
         if not recorded:
             return []
 
         valid = []
-        for profile in files.read(cache.path(PROFILES_FILE), Profiles).profiles:
+        for profile in files.read(cache.path(name), Profiles).profiles:
             model = profile.member
             is_paid_measurement = profile.origin == "measured" and not profile.is_timed_locally
             if not is_paid_measurement or model not in versions or profile.devices is not None:

@@ -11,6 +11,7 @@ from functools import cached_property
 
 from coe.cascade.accuracy_bounds import bound_all
 from coe.cascade.certify import certify_all
+from coe.cascade.rounding import NO_ROUNDING, Rounding
 from coe.cascade.stand_in_rows import with_stand_in_rows
 from coe.project.cache import result_key
 from coe.project.stages.cascades import Cascades
@@ -60,18 +61,21 @@ class ForecastCascades(Cascades):
         self.is_forecast = self.is_forecast or self._is_new_ladder(front, rungs)
         return False
 
-    def _test(self, front: Front, looks: Looks, name: str) -> tuple[Cascade, ...]:
+    def _test(self, front: Front, looks: Looks, name: str, *, allows_half: bool) -> tuple[Cascade, ...]:
         if self._is_known(front, looks, name):
-            return super()._test(front, looks, name)
+            return super()._test(front, looks, name, allows_half=allows_half)
 
         test = bound_all if front.is_for_budget else certify_all
         return test(front, self._with_stand_ins, looks)
+
+    def _rounding(self, cascades: Sequence[Cascade]) -> Rounding:
+        return NO_ROUNDING if self.is_forecast else super()._rounding(cascades)  # stand-ins have no reruns
 
     def _is_known(self, front: Front, looks: Looks, name: str) -> bool:
         """Return whether a front has been tested. A test without any chance to pass is stored, but not recorded."""
         if self._recorded_attempt(front) is not None:
             return True
-        return self._project.cache.is_fresh(*result_key(name, (front, self._predictions.table(), looks)))
+        return self._project.cache.is_fresh(*result_key(name, (front, self._predictions.table(), looks, NO_ROUNDING)))
 
     def _failure(self, front: Front, reference: Cascade) -> NotCertified:
         if not self.is_forecast:

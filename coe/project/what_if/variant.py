@@ -76,7 +76,7 @@ def variant_of(project: ProjectFolder, stages: Stages, changes: Changes) -> Iter
 
 def _stages_of(variant: ProjectFolder, before: ProjectFile, stages: Stages) -> Stages:
     """Return a variant's stages. It shares the project's rows, students and predictions if it can."""
-    if _rows_and_models(variant.file) != _rows_and_models(before):
+    if _rows_and_models(variant.file) != _rows_and_models(before) and not _only_sets_precisions(variant.file, before):
         if variant.file.trains_students:
             rule = "would train other students, which a what-if does not do"
             raise InvalidInput(Problem("", rule, remedy=f"make this change in {FILE}"))
@@ -87,6 +87,18 @@ def _stages_of(variant: ProjectFolder, before: ProjectFile, stages: Stages) -> S
     requirements = Requirements(variant, stages.inputs, stages.students, stages.predictions)
     plans = Plans(variant, pricing, stages.students, stages.predictions, timings, requirements, stages.cascades)
     return replace(stages, pricing=pricing, timings=timings, requirements=requirements, plans=plans)
+
+
+def _only_sets_precisions(file: ProjectFile, before: ProjectFile) -> bool:
+    """Return whether a what-if only decides what the planner would choose for GPUs, so that the students can stay."""
+    models = dict(file.models)
+    for name, entry in file.models.items():
+        earlier = before.models.get(name)
+        if isinstance(entry, dict) and {key: entry[key] for key in entry if key != "precision"} == earlier:
+            models[name] = earlier
+
+    unchanged = file.model_copy(update={"models": models})
+    return file.trains_students and _rows_and_models(unchanged) == _rows_and_models(before)
 
 
 def _rows_and_models(file: ProjectFile) -> tuple[object, ...]:

@@ -9,12 +9,13 @@ from coe.types.notes import SEVERITIES, Note, NoteCode
 _RETIRED_CODES: dict[str, NoteCode] = {
     "automatic_target": "tip_from_earlier_release",
     "fast_preprocessing": "tip_from_earlier_release",
+    "float16": "tip_from_earlier_release",
     "item_sizes": "remark_from_earlier_release",
     "model_waits": "remark_from_earlier_release",
     "vnni_may_be_faster": "remark_from_earlier_release",
     "answers_may_degrade": "remark_from_earlier_release",
 }
-"""The tips and remarks that ended with release 0.11.0. Every other code that no longer exists was a warning."""
+"""The tips and remarks that have ended. Every other code that no longer exists was a warning."""
 
 
 class Remark:
