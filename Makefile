@@ -8,7 +8,7 @@ BIN := .venv/bin
 # Each tier records the time of its files and tests.
 TIMES = --times=build/test-times/$@.tsv
 
-.PHONY: setup demo demo-zero-shot demo-text demo-images serve stop test lint format docs bench bench-data bench-digits clean
+.PHONY: setup demo demo-zero-shot demo-text demo-images serve stop test lint format docs bench bench-data bench-digits bench-gpu clean
 
 # Install everything for development.
 setup: .venv/dev
@@ -69,6 +69,14 @@ bench-data: setup
 # Measure one saving, in ten minutes and without data.
 bench-digits: .venv/demo
 	@$(BIN)/python -m benchmarks.run --only digits
+
+# Time six networks and a served ensemble on this machine's GPU. BASELINE=folder also times the runner of that checkout.
+bench-gpu: BANKING77 = $(or $(DATA),.cache/data)/text_banking77
+bench-gpu:
+	@nvidia-smi -L 2> /dev/null | grep -q ^GPU || { echo "make bench-gpu needs an NVIDIA GPU, but nvidia-smi lists none"; exit 1; }
+	$(MAKE) .venv-gpu/timm bench-data ONLY=text_banking77
+	.venv-gpu/bin/python -m benchmarks.gpu.network_speed "$(BANKING77)" $(if $(BASELINE),--baseline "$(BASELINE)")
+	.venv-gpu/bin/python -m benchmarks.gpu.served_ensemble "$(BANKING77)"
 
 # Delete the environments and all results.
 clean:

@@ -47,6 +47,10 @@ test-gpu: $(GPU_VENV)/dev
 	"onnxruntime-gpu[cuda,cudnn]==$$(sed -n 's/^onnxruntime==\([^ ;]*\).*/\1/p' constraints.txt)"
 	@touch $@
 
+.venv-gpu/timm: .ci/install.mk .venv-gpu/dev
+	@$(INSTALL) --python .venv-gpu/bin/python --no-deps $(TIMM)
+	@touch $@
+
 # Test the generated manifests on a real Kubernetes control plane, which micromamba downloads (650 MB).
 test-kubernetes: .venv/kubernetes
 	KUBERNETES=.venv/kubernetes $(BIN)/pytest tests/deploy/on_kubernetes.py

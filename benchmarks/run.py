@@ -5,8 +5,8 @@
 The commands are the lines of the pages' `sh` blocks. `--only` selects them by the last part of their module's name, or
 by the comment `# ONLY=NAME` if a line has one. `make bench-data` fills the default data folder.
 
-A command is skipped if a data folder, a package or an environment variable that it needs is missing. The summary lists
-what passed, what was skipped and why, and what failed. The exit code is 1 if a command failed.
+A command is skipped if a data folder, a package, a GPU or an environment variable that it needs is missing. The
+summary lists what passed, what was skipped and why, and what failed. The exit code is 1 if a command failed.
 """
 
 from __future__ import annotations
@@ -23,10 +23,13 @@ from importlib.util import find_spec
 from pathlib import Path
 from string import Template
 
+from benchmarks.gpu.machine import gpu_name
+
 ROOT = Path(__file__).parents[1]
 PAGE = ROOT / "docs/about/benchmarks.md"
 README = ROOT / "benchmarks/README.md"
 PREFIX = ["python", "-m"]
+GPU_PACKAGE = "benchmarks.gpu."
 DEFAULT_DATA = Path(".cache/data")
 
 _PLACEMENT = ("vision_imagenet", "prices_cloud", "throughput_mlperf")
@@ -79,6 +82,7 @@ PACKAGES: Mapping[str, tuple[str, ...]] = {
     "language_model": ("transformers",),
     "learning_curves": ("onnxruntime", "tokenizers"),
     "llm_placement": ("pulp",),
+    "network_speed": ("timm", "transformers"),
     "node_loss": ("sentence_transformers",),
     "placement": ("pulp",),
     "preprocessing": ("timm", "transformers"),
@@ -86,6 +90,7 @@ PACKAGES: Mapping[str, tuple[str, ...]] = {
     "rare_classes": ("transformers",),
     "replay": ("onnxruntime", "tokenizers"),
     "self_correction": ("transformers",),
+    "served_ensemble": ("transformers",),
     "several_labels": ("sentence_transformers",),
     "students": ("lightgbm",),
     "text_costs": ("sentence_transformers",),
@@ -130,6 +135,8 @@ class Command:
         if absent := [str(data / name) for name in self.folders if not (data / name).is_dir()]:
             option = "" if data == DEFAULT_DATA else f" DATA={shlex.quote(str(data))}"
             missing.append(f"no folder {', '.join(absent)}; run: make bench-data ONLY={self.name}{option}")
+        if self.module.startswith(GPU_PACKAGE) and not gpu_name():
+            missing.append("torch finds no GPU; on a machine with one, run: make bench-gpu")
         return missing + [f"{name} is not installed" for name in PACKAGES.get(self.name, ()) if not find_spec(name)]
 
     def run(self, variables: Mapping[str, str], log: Path) -> int:
