@@ -16,9 +16,12 @@ from coe.errors import Unavailable
 from coe.members.devices.fitness import GpuFitness
 from coe.members.preprocessing import Step
 from coe.types import IntArray, Member, Probabilities, Tokens
+from coe.types.shapes import GraphUse
 from coe.types.variants import Variant
 
 Batch = NDArray[Any]
+GRAPHS_DO_NOT_FIT = "its CUDA graphs do not fit in its GPU memory"
+"""One of the reasons of `Runner.optimize`."""
 ANY_TEXT = "\0text"
 """In `Runner.trained_columns`: the table's column of texts, whatever its name."""
 
@@ -66,7 +69,7 @@ class Runner(ABC):
             names.
         is_by_name: Whether `in_order` comes from names stored next to the weights, which may have been listed in the
             wrong order.
-        variant: The precision of the loaded network, and its engine on a GPU.
+        variant: The precision in which the loaded network runs on its device, and its engine on a GPU.
         decodes_in_threads: Whether the runner preprocesses the items of a batch in its device's threads.
         compares_in_place: Whether `compare_with_pipeline` needs no second copy of the model.
     """
@@ -299,6 +302,35 @@ class Runner(ABC):
             batch_size: The most items of a batch.
         """
         del batch_size
+
+    def graph_use(self, batch: Batch, batch_sizes: Sequence[int]) -> GraphUse | None:
+        """Test on a CPU whether a GPU could replay the loaded network from CUDA graphs.
+
+        Args:
+            batch: A sample of the inputs.
+            batch_sizes: The sizes whose passes to describe.
+
+        Returns:
+            The buckets and their padding, or the obstacle. None if the model does not run in torch.
+        """
+        del batch, batch_sizes
+        return None
+
+    def optimize(self, batch_size: int) -> str:
+        """Prepare a model that is loaded on a GPU for serving, such as by capturing CUDA graphs.
+
+        Args:
+            batch_size: The most items of a batch.
+
+        Returns:
+            The reason why it cannot run in the way that a plan assumes, or an empty string.
+        """
+        del batch_size
+        return ""
+
+    def drop_graphs(self) -> bool:
+        """Free the memory of the CUDA graphs, and return whether there were any."""
+        return False
 
     def gpu_fitness(self, batch: Batch) -> GpuFitness:
         """Test on a CPU whether the model would run on a GPU. This must work before `load`.

@@ -16,6 +16,7 @@ from coe.members.base import Checked, blank_batch, make_runner
 from coe.members.checks.self_check import NODE_REMEDY, FailedSelfCheck, UnreadableSample, run_self_check, sample_file
 from coe.members.devices.assignment import CPU, Device, is_out_of_memory, own_code_problem, placed_on, unusable
 from coe.members.devices.host_memory import release_freed_memory
+from coe.members.interface import GRAPHS_DO_NOT_FIT
 from coe.serving.batch_executor import error_line, is_gpu_error
 from coe.serving.cluster.labels import simulated_device
 from coe.types import Member, Offer, Placement, Pool
@@ -102,10 +103,12 @@ def _start(
     if not member.traits.needs_warm_up:
         return runner
 
-    size = placement.batch_size
-    while not _warm_up(runner, pool, member.name, size, device or CPU):
-        size //= 2
-
+    size, obstacle = warm_up(runner, pool, member.name, placement.batch_size, device or CPU)
+    if obstacle:
+        alert(
+            f"{member.name} runs in eager mode on {placement.node_type}: {obstacle}. Its answers are not affected, but "
+            "it may be slower than planned. To correct the plan, run coe plan --measure."
+        )
     if size < placement.batch_size:
         runner.max_batch_size = size
         alert(
@@ -152,12 +155,30 @@ def _run_self_check(runner: Checked, pool: Pool, placement: Placement, base_dir:
     return alert
 
 
-def _warm_up(runner: Checked, pool: Pool, name: str, largest: int, device: Device) -> bool:
-    """Run each batch size that has a slow first call, as all have on a GPU. Return whether they fit in its memory.
+def warm_up(runner: Checked, pool: Pool, name: str, batch_size: int, device: Device) -> tuple[int, str]:
+    """Capture a loaded model's CUDA graphs, and get it past its slow first calls.
+
+    Returns:
+        The largest batch size that fits in its memory, and the reason why it runs eagerly although a plan assumes
+        otherwise, or an empty string.
 
     Raises:
         Unavailable: The model cannot use its GPU, or not even one item fits.
     """
+    obstacle = runner.inner.optimize(batch_size)
+    while not _run_sizes(runner, pool, name, batch_size, device):
+        if runner.inner.drop_graphs():
+            obstacle = GRAPHS_DO_NOT_FIT
+        elif batch_size > 1:
+            batch_size //= 2
+        else:
+            reason = f"one item does not fit in {device.memory_share or device.share:g} of its memory"
+            raise unusable(name, device, f"{reason}; {_MORE_MEMORY}")
+    return batch_size, obstacle
+
+
+def _run_sizes(runner: Checked, pool: Pool, name: str, largest: int, device: Device) -> bool:
+    """Run each batch size that has a slow first call, as all have on a GPU. Return whether they fit in its memory."""
     if not device.gpu and runner.inner.variant.engine != "compile":
         largest = 1
 
@@ -169,10 +190,7 @@ def _warm_up(runner: Checked, pool: Pool, name: str, largest: int, device: Devic
                 runner.inner.warm_up_lengths(largest)
         except Exception as error:  # a function may read JSON, say, which the synthetic item is not
             if device.gpu and is_out_of_memory(error):
-                if largest > 1:
-                    return False
-                reason = f"one item does not fit in {device.memory_share or device.share:g} of its memory"
-                raise unusable(name, device, f"{reason}; {_MORE_MEMORY}") from error
+                return False
             if device.gpu and is_gpu_error(error):
                 raise unusable(name, device, error_line(error)) from error
             log.warning("skipped the warm-up of %s, which fails on a synthetic input: %s", name, error)

@@ -26,8 +26,10 @@ class Sign(torch.nn.Module):
         return x[:, :1] * self.sides
 
 class Wide(Sign):
-    """12 MiB for each item."""
+    """12 MiB for each item. It counts its passes, so it gets no CUDA graphs."""
+    passes = 0
     def forward(self, x):
+        self.passes += 1
         SIZES.append(len(x))
         between = x.new_empty(len(x), 3 * 2**20)
         return super().forward(x) + 0 * between.shape[1]

@@ -22,8 +22,8 @@ from coe.deploy import gpu_check
 from coe.errors import Unavailable
 from coe.io.data import images
 from coe.members.devices.assignment import CPU, Device, placed_on
+from coe.members.engines.in_torch import TorchEngine
 from coe.members.hub import checkpoint
-from coe.members.hub.texts import Texts
 from coe.members.images.options import with_fast_preprocessing
 from coe.members.shorthand import member_from
 from coe.router.queries import DeviceLost
@@ -60,7 +60,7 @@ def test_the_placement_decides_the_device_and_the_member_the_precision(tmp_path:
     pool = pool_of(tmp_path, "Sign", precision=precision)
     for device, kind in ((WHOLE, "cuda"), (CPU, "cpu")):
         runner = loaded_on(device, pool.members[0], pool, tmp_path)
-        weight = runner.inner._module.sides
+        weight = runner.inner._engine.module.sides
         assert (weight.device.type, weight.dtype) == (kind, getattr(torch, precision))
         assert runner.predict(ITEMS).argmax(axis=1).tolist() == [1, 0]
     assert not torch.backends.cudnn.allow_tf32
@@ -117,17 +117,17 @@ def test_no_pass_of_texts_exceeds_those_of_the_warm_up(
     tmp_path: Path, request: pytest.FixtureRequest, monkeypatch: pytest.MonkeyPatch, fitting_tokens: int
 ) -> None:
     shapes = []
-    run = Texts._run
+    launch = TorchEngine.launch
 
-    def run_within_memory(task: Texts, inputs: Any) -> Any:
+    def launch_within_memory(engine: TorchEngine, inputs: Any) -> Any:
         if inputs["input_ids"].size > fitting_tokens:
             raise torch.OutOfMemoryError("CUDA out of memory")
         shapes.append((*inputs["input_ids"].shape, inputs["input_ids"].size))
-        return run(task, inputs)
+        return launch(engine, inputs)
 
     tiny_models.saved(tmp_path / "m")
     request.getfixturevalue("gpu")
-    monkeypatch.setattr(Texts, "_run", run_within_memory)
+    monkeypatch.setattr(TorchEngine, "launch", launch_within_memory)
     member = member_from("net", {"transformers": "m"}, tmp_path)
     pool = Pool(classes=tiny_models.NAMES, input_shape=(1,), input_dtype="text", members=(member,))
     runner = loaded(pool, placement(16), str(tmp_path), WHOLE)
@@ -169,7 +169,7 @@ def test_a_graph_runs_on_the_gpu_or_says_which_provider_it_lacks(tmp_path: Path)
 def test_every_batch_size_is_warm(tmp_path: Path) -> None:
     pool = pool_of(tmp_path, "Wide")
     loaded(pool, placement(8, 0.125), str(tmp_path), SMALL)
-    assert sys.modules["gpu_nets"].SIZES == [8, 1, 2, 3, 4, 5, 6, 7]
+    assert sys.modules["gpu_nets"].SIZES[-8:] == [8, 1, 2, 3, 4, 5, 6, 7]
 
 
 @pytest.mark.usefixtures("gpu")

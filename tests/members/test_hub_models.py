@@ -20,7 +20,8 @@ import transformers
 from coe.errors import InvalidInput
 from coe.io.data import images
 from coe.members.code import fingerprint
-from coe.members.hub import engines
+from coe.members.engines import base, choice
+from coe.members.engines.exported import HostEngine
 from coe.members.hub.lengths import groups
 from coe.members.own_classes import own_classes
 from coe.members.shorthand import member_from
@@ -226,16 +227,16 @@ def test_an_engine_gives_the_same_answers_and_is_prepared_once(tmp_path: Path, e
     assert answers(tmp_path, form) == expected
     (graph,) = (tmp_path / ".cache").rglob("model.onnx")
     written = graph.stat().st_mtime_ns
-    assert engines.NAMES[engine] in loaded(tmp_path, form).compare()
+    assert base.NAMES[engine] in loaded(tmp_path, form).compare()
     assert graph.stat().st_mtime_ns == written
     graph.write_bytes(b"damaged")
     assert answers(tmp_path, form) == expected
 
 
 def test_a_fast_engine_with_other_outputs_is_not_taken(tmp_path: Path, monkeypatch: pytest.MonkeyPatch) -> None:
-    wrong = engines.Engine("onnxruntime", lambda inputs: np.zeros((len(inputs["input_ids"]), 3), dtype=np.float32))
-    monkeypatch.setattr(engines, "_of_graph", lambda *_: wrong)
-    monkeypatch.setattr(engines, "EXPORTED_BYTES", range(2**31))
+    wrong = HostEngine("onnxruntime", lambda inputs: np.zeros((len(inputs["input_ids"]), 3), dtype=np.float32))
+    monkeypatch.setattr(choice, "_of_graph", lambda *_: wrong)
+    monkeypatch.setattr(choice, "EXPORTED_BYTES", range(2**31))
     saved(tmp_path / "m")
     assert "(in torch)" in loaded(tmp_path, "m").compare()
     with pytest.raises(InvalidInput, match="cannot run with `engine: onnxruntime`, got its outputs"):

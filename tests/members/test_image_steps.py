@@ -10,7 +10,8 @@ from PIL import Image, ImageOps
 
 from coe.errors import InvalidInput
 from coe.io.data import images
-from coe.members.hub import engines
+from coe.members.engines.base import Network
+from coe.members.engines.exported import export
 from coe.members.hub.image_processor import ImageProcessor
 from coe.members.preprocessing import apply_steps
 from tests.members.tiny_models import loaded, photos, vit
@@ -125,8 +126,8 @@ def network(tmp_path):
     """Write one network as linear_net.py and net.onnx, and return it."""
     (tmp_path / "linear_net.py").write_text(NETWORK)
     module = loaded(tmp_path, {"torch": "linear_net:build", "resize": 28}, dtype="picture").inner.module()
-    wrapped = engines.Network(module, lambda module, inputs: module(inputs["x"]))
-    engines.export(wrapped, {"x": np.zeros((1, 3, 28, 28), np.float32)}, tmp_path / "net.onnx")
+    wrapped = Network(module, lambda module, inputs: module(inputs["x"]))
+    export(wrapped, {"x": np.zeros((1, 3, 28, 28), np.float32)}, tmp_path / "net.onnx")
     return module
 
 

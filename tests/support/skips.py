@@ -16,6 +16,7 @@ ALLOWED = {
     "SCIPY_ARRAY_API is not set": "scikit-learn's own check of array API inputs, which the estimator does not claim",
     "the Hugging Face hub cannot be reached": "an outage of the hub says nothing about a change",
     "needs vLLM": "it takes minutes to install, and pins its own torch",
+    "needs a real GPU": "the stand-in has no kernels to compile or to round; `make test-gpu` runs these on a GPU",
     "needs torch": "the environment of `make test-newest` has no torch",
 }
 """Words of a skip's reason -> why CI accepts it."""

@@ -74,6 +74,7 @@ HEAVY = {
         "coe/members/runners/torch_calls.py",
         "coe/members/runners/transformers_runner.py",
         "coe/members/hub/",
+        "coe/members/engines/",
         "coe/members/images/geometry.py",
         "coe/members/devices/float16_on_cpu.py",
         "coe/members/devices/torch_device.py",

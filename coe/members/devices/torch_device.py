@@ -2,14 +2,19 @@
 
 from __future__ import annotations
 
+import os
 import warnings
-from typing import Any
 
 import torch
 
 from coe.cost.gpu_time import LEAST_CAPABILITY
 from coe.members.devices.assignment import GIB, SIMULATE, driver_problem, placed, unusable
 from coe.types.variants import Precision
+
+
+def capability() -> float:
+    """Return the compute capability of torch's GPU."""
+    return float("{}.{}".format(*torch.cuda.get_device_capability()))
 
 
 def gpu_problem(precision: Precision = "float32") -> str:
@@ -22,15 +27,14 @@ def gpu_problem(precision: Precision = "float32") -> str:
             return f"torch {torch.__version__} was built without CUDA; install a CUDA build, or, {SIMULATE}"
         said = "; ".join(str(each.message) for each in warned) or "check CUDA_VISIBLE_DEVICES"
         return driver_problem(torch.version.cuda) or f"torch {torch.__version__} finds no GPU: {said}"
-    capability = float("{}.{}".format(*torch.cuda.get_device_capability()))
-    if capability < (least := LEAST_CAPABILITY[precision]):
-        return f"{precision} needs compute capability {least}, but this GPU has {capability}"
+    if capability() < (least := LEAST_CAPABILITY[precision]):
+        return f"{precision} needs compute capability {least}, but this GPU has {capability()}"
     try:
         ones = torch.ones(2, 2, device="cuda", dtype=getattr(torch, precision))
         total = float((ones @ ones).sum().cpu())
     except RuntimeError as error:
         built = f"torch {torch.__version__} has kernels for {', '.join(torch.cuda.get_arch_list())}"
-        return f"{str(error).splitlines()[0]} ({built}; this GPU has compute capability {capability})"
+        return f"{str(error).splitlines()[0]} ({built}; this GPU has compute capability {capability()})"
     return "" if total == 8 else f"a test matrix product returned {total} instead of 8"
 
 
@@ -44,11 +48,14 @@ def chosen_device(member: str, precision: Precision) -> str:
     device = placed()
     if device is not None and not device.gpu:
         return "cpu"
+    if device is not None:
+        # NVIDIA's libraries read this when they start. It holds even if a module turns TF32 on in the middle of a pass.
+        os.environ["NVIDIA_TF32_OVERRIDE"] = "0"
     if device is None and (not torch.cuda.is_available() or gpu_problem(precision)):
         return "cpu"
     if device is not None and (reason := gpu_problem(precision)):
         raise unusable(member, device, reason)
-    torch.backends.cudnn.allow_tf32 = False  # by default convolutions round to 10 bits, which no certificate has seen
+    use_exact_float32()
     torch.backends.cuda.enable_cudnn_sdp(False)  # cuDNN's attention compiles for every new batch size and length
     if device is not None and device.limit_bytes is not None:
         total = torch.cuda.get_device_properties(0).total_memory
@@ -62,13 +69,12 @@ def peak_gib() -> float:
     return float(torch.cuda.max_memory_reserved()) / GIB
 
 
-def guard_embeddings(module: Any) -> None:
-    """Make an index outside an embedding an `IndexError`, as on a CPU. On a GPU it would end the process's use of the device."""
+def use_exact_float32() -> None:
+    """Turn off TF32, which rounds float32 operands to 10 bits. No certificate has seen that."""
+    torch.set_float32_matmul_precision("highest")
+    torch.backends.cudnn.allow_tf32 = False
 
-    def check(table: Any, inputs: tuple[Any, ...]) -> None:
-        if inputs and bool(((inputs[0] < 0) | (inputs[0] >= table.num_embeddings)).any()):
-            raise IndexError(f"index out of range in an embedding of {table.num_embeddings} rows")
-
-    for part in module.modules():
-        if type(part) in (torch.nn.Embedding, torch.nn.EmbeddingBag):  # subclasses may take other inputs
-            part.register_forward_pre_hook(check)
+    # Since torch 2.9, the line above lets these operations follow `torch.backends.fp32_precision`.
+    if hasattr(torch.backends.cudnn, "conv"):
+        torch.backends.cudnn.conv.fp32_precision = "ieee"
+        torch.backends.cudnn.rnn.fp32_precision = "ieee"

@@ -45,12 +45,12 @@ def module_fitness(module: Any, inputs: Any, run: Callable[[], object]) -> GpuFi
     if any(isinstance(part, torch.jit.ScriptModule) for part in module.modules()):
         return GpuFitness(verdict="not checked", reason="it mixes TorchScript and Python")
 
-    with _Rehearsal([*module.parameters(), *module.buffers(), *tensors_in(inputs)]) as rehearsal:
+    with DeviceTracker([*module.parameters(), *module.buffers(), *tensors_in(inputs)]) as tracker:
         run()
-    if rehearsal.first_copy is None:
+    if tracker.first_copy is None:
         return RUNS
 
-    tensor, to_gpu = rehearsal.first_copy
+    tensor, to_gpu = tracker.first_copy
     if not to_gpu:
         reason = f"{_describe(tensor, module)} is needed on the CPU"
         return GpuFitness(verdict="runs", reason=reason, remedy="call .cpu() on it")
@@ -76,12 +76,13 @@ def script_fitness(run: Callable[[], object]) -> GpuFitness:
 def _describe(tensor: Any, module: Any) -> str:
     for path, part in module.named_modules():
         for name, value in vars(part).items():
-            if any(_memory_of(other) is _memory_of(tensor) for other in tensors_in(value)):
+            if any(memory_of(other) is memory_of(tensor) for other in tensors_in(value)):
                 return f"the tensor {'.'.join(filter(None, (path, name)))}"
     return f"a tensor of shape {list(tensor.shape)} in forward"
 
 
-def _memory_of(tensor: Any) -> Any:
+def memory_of(tensor: Any) -> Any:
+    """Return the object that a tensor shares with its views."""
     return tensor.untyped_storage() if tensor.layout == torch.strided else tensor
 
 
@@ -97,7 +98,7 @@ class _Operators(TorchDispatchMode):  # type: ignore[misc]
         return func(*args, **(kwargs or {}))
 
 
-class _Rehearsal(AlignDevices):
+class DeviceTracker(AlignDevices):
     """Tracks which tensors would be on the GPU, and keeps the first that `AlignDevices` would copy."""
 
     def __init__(self, on_gpu: list[Any]) -> None:
@@ -137,11 +138,11 @@ class _Rehearsal(AlignDevices):
         return any(map(self._is_on_gpu, tensors_in(operands)))
 
     def _mark(self, values: Any) -> None:
-        for memory in map(_memory_of, tensors_in(values)):
+        for memory in map(memory_of, tensors_in(values)):
             self._gpu_memory[id(memory)] = memory
 
     def _is_on_gpu(self, tensor: Any) -> bool:
-        return id(_memory_of(tensor)) in self._gpu_memory
+        return id(memory_of(tensor)) in self._gpu_memory
 
     def _copy(self, tensor: Any, *, to_gpu: bool) -> Any:
         self.first_copy = self.first_copy or (tensor, to_gpu)

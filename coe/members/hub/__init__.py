@@ -13,5 +13,4 @@ language_model  the task of a prompted language model, which uses:
     label_likelihood          the passes through the model; shared_prefix has those of most decoders
     reply_check               the comparison with generated replies
 lengths     texts in groups of similar length
-engines     torch, ONNX Runtime or OpenVINO: the fastest on this machine
 """

@@ -12,9 +12,9 @@ from numpy.typing import NDArray
 
 from coe.errors import Unavailable
 from coe.io.data.labels import spelled
+from coe.members.engines.base import Network
 from coe.members.hub import checkpoint
 from coe.members.hub.classes import ClassMap
-from coe.members.hub.engines import Network
 from coe.members.hub.texts import Texts
 from coe.members.runners.sklearn_runner import SklearnRunner, read_estimator
 from coe.types import Member, Pool, Probabilities

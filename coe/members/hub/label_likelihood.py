@@ -18,13 +18,15 @@ import torch
 from numpy.typing import NDArray
 from transformers.modeling_outputs import BaseModelOutput
 
-from coe.members.hub.engines import Network
+from coe.members.engines.base import Network
 from coe.members.hub.label_tree import LabelTree, Tokens
 from coe.members.hub.shared_prefix import SharedPrefix, TreeReader
 
 
 class ReplyNetwork(Network):
     """A language model as a module from prompts to `LabelTree.scores`. A decoder's prompts are padded on the left."""
+
+    returns_log_probabilities = True
 
     def __init__(self, model: Any, tree: LabelTree) -> None:
         super().__init__(model, lambda _model, inputs: inputs)

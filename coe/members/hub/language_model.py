@@ -17,10 +17,11 @@ from coe.io.data.labels import listed, softmax
 from coe.members.code import fingerprint
 from coe.members.devices.assignment import is_out_of_memory
 from coe.members.devices.float16_on_cpu import evaluation_mode
-from coe.members.hub import checkpoint, engines
+from coe.members.engines.base import Inputs, Network, are_equal, tolerance
+from coe.members.engines.target import Target
+from coe.members.hub import checkpoint
 from coe.members.hub.chat_template import Chat, MissingVariable, render_chat
 from coe.members.hub.classes import ClassMap, class_words
-from coe.members.hub.engines import Inputs, Network
 from coe.members.hub.label_likelihood import ReplyNetwork
 from coe.members.hub.label_tokens import LabelTokens, UnusableWord
 from coe.members.hub.label_tree import NO_CLASS, LabelTree, Tokens
@@ -32,6 +33,7 @@ from coe.members.hub.tasks import WEIGHTLESS
 from coe.members.hub.texts import Texts
 from coe.members.hub.tokenizing import TokenRow
 from coe.members.hub.weightless import has_no_weights
+from coe.members.interface import BatchReply
 from coe.types import FloatArray, IntArray, Pool, Probabilities
 from coe.types.pool import ITEM_PLACEHOLDER
 
@@ -60,8 +62,8 @@ class LanguageModel(Texts):
     reference = "its unbatched loss"
     cpu_call_tokens = 32
 
-    def __init__(self, source: Source, pool: Pool, device: str) -> None:
-        super().__init__(source, pool, device)
+    def __init__(self, source: Source, pool: Pool, target: Target) -> None:
+        super().__init__(source, pool, target)
         if not self._tokenizer.is_fast:
             raise source.invalid("needs a fast tokenizer for its prompt", remedy="save it with a tokenizer.json")
 
@@ -211,7 +213,7 @@ class LanguageModel(Texts):
         expected = logits(rows[-1:])
         prefix = network.prefix = SharedPrefix(network.model, tokens, self.token_limit)
         try:
-            if not engines.are_equal(logits(rows)[-1:], expected, 3 * engines.tolerance(network.model.dtype)):
+            if not are_equal(logits(rows)[-1:], expected, 3 * tolerance(network.model.dtype)):
                 raise UnsupportedModel("its outputs change with a shared prefix")
         except BaseException:
             prefix.detach()
@@ -243,7 +245,7 @@ class LanguageModel(Texts):
             super()._fit(model)
 
         if self.engine.name != WEIGHTLESS and self.source.options.decoding != "likelihood":
-            key = (fingerprint(self.source.member, self.source.base_dir), self.pool.classes, self.device)
+            key = (fingerprint(self.source.member, self.source.base_dir), self.pool.classes, self.target)
             if key not in _learned:
                 _learned[key] = self.learn_replies(self.labels)
             self.tree = self._replying.tree = _learned[key]
@@ -312,13 +314,15 @@ class LanguageModel(Texts):
     def score_replies(self, items: Sequence[Any], tree: LabelTree) -> tuple[Probabilities, IntArray, FloatArray]:
         """Return the scores and the answers that a tree gives, and the total probability of its replies."""
         with self._scoring(tree):
-            probs, answers = self.classify_preprocessed(self.encode(items))
-        return probs, answers, self._coverage(self._rows(items), tree)
+            reply = self.classify_preprocessed(self.encode(items))
+
+        assert reply.answers is not None
+        return reply.probs, reply.answers, self._coverage(self._rows(items), tree)
 
     def _coverage(self, rows: Sequence[TokenRow], tree: LabelTree) -> FloatArray:
         """Return the probability that a reply is one of a tree's. For a greedy tree this is a lower bound."""
         with self._scoring(self._in_full(rows, tree)):
-            return np.asarray(np.exp(self._all_outputs(rows)[:, :-1]).sum(axis=1), dtype=np.float64)
+            return np.asarray(np.exp(self._all_outputs(rows).values[:, :-1]).sum(axis=1), dtype=np.float64)
 
     def _in_full(self, rows: Sequence[TokenRow], tree: LabelTree) -> LabelTree:
         """Return a tree that gives likelihoods. Of a greedy one, it has only the classes that lead on these rows."""
@@ -326,7 +330,7 @@ class LanguageModel(Texts):
             return tree
 
         with self._scoring(tree):
-            outputs = self._all_outputs(rows)
+            outputs = self._all_outputs(rows).values
         leading: Collection[int] = {*outputs[:, -1].astype(int), *np.argsort(-outputs[:, :-1])[:, :2].ravel()}
         return tree.only(leading)
 
@@ -366,8 +370,8 @@ class LanguageModel(Texts):
     def _max_pass_rows(self) -> int:
         return max(1, MAX_LOGIT_ROWS // (1 + self.tree.first_tokens))
 
-    def _padded(self, rows: Sequence[TokenRow]) -> Inputs:
-        inputs = super()._padded(rows)
+    def _padded(self, rows: Sequence[TokenRow], width: int | None = None) -> Inputs:
+        inputs = super()._padded(rows, width)
         if self.config.is_encoder_decoder:
             return inputs
 
@@ -378,18 +382,19 @@ class LanguageModel(Texts):
     def _tensors(self, rows: Sequence[TokenRow], network: ReplyNetwork) -> dict[str, Any]:
         return {name: torch.from_numpy(array).to(network.model.device) for name, array in self._padded(rows).items()}
 
-    def _all_outputs(self, rows: Sequence[TokenRow]) -> NDArray[np.float32]:
-        return self._outputs(rows, self._passes(rows, self.device))
+    def _known_obstacle(self) -> str:
+        return "it chooses among its replies on the host"
 
     def _probabilities(self, outputs: NDArray[np.float32]) -> Probabilities:
         return softmax(outputs[:, :-1])
 
-    def classify_preprocessed(self, inputs: Sequence[Any]) -> tuple[Probabilities, IntArray]:
+    def classify_preprocessed(self, inputs: Sequence[Any]) -> BatchReply:
         """Return the scores, and the class that the model writes. If it writes none, that is the most probable one."""
         outputs = self._all_outputs([row for (row,) in inputs])
-        probs = self._probabilities(outputs)
-        written = outputs[:, -1].astype(np.int64)
-        return probs, np.where(written == NO_CLASS, probs.argmax(axis=1), written)
+        probs = self._probabilities(outputs.values)
+        written = np.nan_to_num(outputs.values[:, -1], nan=NO_CLASS).astype(np.int64)
+        answers = np.where(written == NO_CLASS, probs.argmax(axis=1), written)
+        return BatchReply(probs, answers=answers, overflowed=outputs.overflowed)
 
     def compare(self, items: Sequence[Any]) -> tuple[Probabilities, Probabilities]:
         """Compare the likelihoods of whole replies, which is what the library's loss gives."""

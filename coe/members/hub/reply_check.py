@@ -28,7 +28,8 @@ def check_replies(task: LanguageModel, items: Sequence[str]) -> list[str]:
     Raises:
         InvalidInput: The model writes other classes than we answer. With greedy decoding, also if it writes none.
     """
-    _, answers = task.classify_preprocessed(task.encode(items))
+    answers = task.classify_preprocessed(task.encode(items)).answers
+    assert answers is not None
     items = [items[row] for row in compared_rows(answers)[:GENERATED_ROWS]]
 
     sample = task.sample_replies(items)

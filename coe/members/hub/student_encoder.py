@@ -13,11 +13,13 @@ import transformers
 from numpy.typing import NDArray
 
 from coe.members.embedding_store import EncoderId, current_store
+from coe.members.engines.base import Network
+from coe.members.engines.in_torch import in_torch
 from coe.members.hub import checkpoint
 from coe.members.hub.classes import ClassMap
-from coe.members.hub.engines import Network, in_torch
 from coe.members.hub.texts import Texts
 from coe.members.hub.tokenizing import Sequences
+from coe.members.interface import BatchReply
 from coe.members.runners.encoder_runner import Head
 from coe.types import Probabilities
 
@@ -67,17 +69,21 @@ class StudentEncoder(Texts):
     def _probabilities(self, outputs: NDArray[np.float32]) -> Probabilities:
         return self._head.predict(outputs)
 
-    def scores_of_texts(self, texts: Sequence[str], inputs: Sequence[Sequences]) -> Probabilities:
-        """Return `scores_preprocessed`, from the current store of embeddings if there is one."""
+    def classify_texts(self, texts: Sequence[str], inputs: Sequence[Sequences]) -> BatchReply:
+        """Return `classify_preprocessed`, from the current store of embeddings if there is one."""
         store = current_store()
         if store is None:
-            return self.scores_preprocessed(inputs)
+            return self.classify_preprocessed(inputs)
+
+        overflowed: list[int] = []
 
         def embed(positions: list[int]) -> NDArray[np.float32]:
-            rows = [inputs[position][0] for position in positions]
-            return self._outputs(rows, self._passes(rows, self.device))
+            outputs = self._all_outputs([inputs[position][0] for position in positions])
+            overflowed.extend(positions[row] for row in outputs.overflowed)
+            return outputs.values
 
-        return self._probabilities(store.embed(self._id, texts, embed))
+        probs = self._probabilities(store.embed(self._id, texts, embed))
+        return BatchReply(probs, overflowed=sorted(overflowed))
 
     @cached_property
     def _id(self) -> EncoderId:

@@ -5,7 +5,6 @@ from __future__ import annotations
 import copy
 import io
 import itertools
-import time
 from abc import ABC, abstractmethod
 from collections.abc import Iterable, Iterator, Mapping, Sequence
 from concurrent.futures import ThreadPoolExecutor
@@ -25,19 +24,28 @@ from coe.io.data.labels import softmax
 from coe.members.code import fingerprint
 from coe.members.devices import torch_work
 from coe.members.devices.assignment import spare_threads
-from coe.members.hub import adapters, checkpoint, engines
+from coe.members.engines.base import IN_ONNXRUNTIME, Engine, Inputs, Network, Outputs, size_bytes
+from coe.members.engines.choice import chosen_engine
+from coe.members.engines.exported import HostEngine, in_onnxruntime, in_session
+from coe.members.engines.host_inputs import HostInputs
+from coe.members.engines.in_torch import TorchEngine, in_torch
+from coe.members.engines.rehearsal import capture_obstacle
+from coe.members.engines.target import Target
+from coe.members.hub import adapters, checkpoint
 from coe.members.hub.classes import ClassMap
-from coe.members.hub.engines import Engine, Inputs, Network
 from coe.members.hub.image_processor import ImageProcessor, is_oversized
 from coe.members.hub.quantization import saved_bytes
 from coe.members.hub.source import CONFIG, Source
 from coe.members.hub.weightless import SkippingProducts, build_without_weights, expert_weights, has_no_weights
 from coe.members.images.steps import ImagePipeline
+from coe.members.images.torch_images import Crops
+from coe.members.interface import BatchReply
 from coe.members.label_scores import sigmoid_scores
 from coe.members.preprocessing import Step
 from coe.members.scores import score_cut
 from coe.members.threshold import threshold_of, with_own_sigmoid
-from coe.types import BoolArray, IntArray, Pool, Probabilities
+from coe.types import BoolArray, Pool, Probabilities
+from coe.types.shapes import Buckets, GraphUse, Shape
 
 WEIGHTLESS = "without weights"
 MAX_PICTURES = {"cpu": 1, "cuda": 64}
@@ -57,18 +65,19 @@ class Task(ABC):
     is_built_from_config = True
     """Whether the configuration alone describes the whole network."""
 
-    def __init__(self, source: Source, pool: Pool, device: str) -> None:
-        self.source, self.pool, self.device = source, pool, device
+    def __init__(self, source: Source, pool: Pool, target: Target) -> None:
+        self.source = source
+        self.pool = pool
+        self.target = target
+        self.device = target.device
         base = source.base
         self.config = checkpoint.read_config(source) if base is None else adapters.adapted_config(source, base)
         self.config.use_cache = False
-        self.dtype = getattr(torch, source.variant.precision)
+        self.dtype = target.dtype
         self.size_bytes = 0
         self._loaded_network: Network | None = None
         self.wanted_engine: str = source.options.engine
-        self._threads = spare_threads() if device == "cpu" and source.options.engine != "compile" else 1
-        self.network_s = 0.0
-        """Processor seconds in the network so far."""
+        self._threads = spare_threads() if self.device == "cpu" and source.options.engine != "compile" else 1
         if source.graph is not None:
             self.reference = "its unbatched graph"
         self.cut = score_cut(source.member, pool)
@@ -118,21 +127,21 @@ class Task(ABC):
         source = self.source
         if source.graph is not None:
             source.fetch_weights()
-            self.engine = engines.in_onnxruntime(
+            self.engine = in_onnxruntime(
                 source.folder / source.graph, source.member.name, tensorrt=source.options.engine == "tensorrt"
             )
             self.size_bytes = sum(path.stat().st_size for path in source.folder.glob(f"{source.graph}*"))
             self._fit(None)
             return
-        device = "cpu" if source.variant.engine in engines.IN_ONNXRUNTIME else self.device
+        device = self.target.module_device
         network = self._loaded_network = self._network(device).to(device)
-        self.engine = engines.in_torch(network)
+        self.engine = in_torch(network)
         self._prepare(network)
-        self.size_bytes = engines.size_bytes(network)
+        self.size_bytes = size_bytes(network)
         self._fit(network.model)
         wanted, code = self.wanted_engine, fingerprint(source.member, source.base_dir)
         try:
-            self.engine = engines.chosen(network, wanted, code, self._probes(), source.member.name)
+            self.engine = chosen_engine(network, wanted, code, self._probes(), source.member.name)
         except ValueError as error:
             raise source.invalid(f"cannot run with `engine: {wanted}`", str(error), "write `engine: torch`") from error
 
@@ -150,12 +159,12 @@ class Task(ABC):
         if source.graph is not None:
             from coe.members.devices.onnx_work import counted
 
-            return counted(source.folder / source.graph, lambda session: run(engines.in_session(session)), len(items))
+            return counted(source.folder / source.graph, lambda session: run(in_session(session)), len(items))
 
         def count(network: Network) -> Work:
             with SkippingProducts():
                 self._prepare(network)
-                work = torch_work.counted(network, lambda: run(engines.in_torch(network)), len(items))
+                work = torch_work.counted(network, lambda: run(in_torch(network)), len(items))
             return self._with_all_experts(work, network)
 
         # The served engine may not be torch. The counts hold for every precision.
@@ -165,6 +174,23 @@ class Task(ABC):
         if self.engine.name == WEIGHTLESS:
             raise source.invalid(f"the operations of {source.name} cannot be counted without its weights")
         return count(self._network().float())
+
+    def graph_use(self, items: Sequence[Any], batch_sizes: Sequence[int]) -> GraphUse | None:
+        """Rehearse a capture on the CPU, and describe the passes of typical batches. See `Runner.graph_use`."""
+        if self._loaded_network is None or self.target.variant.engine in IN_ONNXRUNTIME:
+            return None
+        if self.engine.name == WEIGHTLESS:
+            return GraphUse(obstacle="it was not loaded, so it could not be tested")
+
+        buckets = self._buckets()
+        obstacle = self._known_obstacle() or capture_obstacle(in_torch(self._loaded_network), buckets, self._example)
+        return GraphUse(obstacle=obstacle) if obstacle else self._graph_passes(buckets, items, batch_sizes)
+
+    def optimize(self, batch_size: int) -> str:
+        """Capture the graphs for batches up to a size. See `Runner.optimize`."""
+        if not isinstance(self.engine, TorchEngine) or self._known_obstacle():
+            return ""
+        return self.engine.optimize(self._buckets().up_to(rows=self._max_rows(batch_size)), self._example)
 
     def _with_all_experts(self, work: Work, network: Network) -> Work:
         """Add the experts that real tokens reach. Without products, a router picks the same few for every token."""
@@ -189,17 +215,17 @@ class Task(ABC):
     def load_without_weights(self) -> None:
         """Like `load`, but for a network that computes nothing."""
         network = self._loaded_network = self._weightless_network
-        unprepared_bytes = engines.size_bytes(network)
+        unprepared_bytes = size_bytes(network)
         with SkippingProducts():
             self._prepare(network)
-        plain = engines.in_torch(network)
+        plain = in_torch(network)
 
         def run(inputs: Inputs) -> NDArray[np.float32]:
             with SkippingProducts():
                 return plain.run(inputs)
 
-        self.engine = Engine(WEIGHTLESS, run)
-        n_prepared = (engines.size_bytes(network) - unprepared_bytes) // torch.float32.itemsize
+        self.engine = HostEngine(WEIGHTLESS, run)
+        n_prepared = (size_bytes(network) - unprepared_bytes) // torch.float32.itemsize
         self.size_bytes = (self.count_parameters() + n_prepared) * self.dtype.itemsize
         self.size_bytes -= saved_bytes(self.source, network.model, self.dtype.itemsize)
         self._fit(network.model)
@@ -248,17 +274,18 @@ class Task(ABC):
         rows = np.array([[one["score"] for one in sorted(row, key=lambda one: int(one["label"]))] for (row,) in said])
         return self._from_logits(rows) if needs_logits else rows
 
-    def _run(self, inputs: Inputs) -> NDArray[np.float32]:
-        started = time.process_time()
-        outputs = self.engine.run(inputs)
-        self.network_s += time.process_time() - started
-        return outputs
+    def _run_passes(self, passes: Iterable[Inputs], *, may_use_threads: bool = True) -> Outputs:
+        """Return the joined outputs of several passes. All are launched before any is collected.
 
-    def _run_passes(self, passes: Iterable[Inputs]) -> list[NDArray[np.float32]]:
-        """Run several passes, on spare threads if there are any. Each has one thread, so no output changes."""
-        if self._threads == 1:
-            return list(map(self._run, passes))
-        return list(self._executor.map(self._run, passes))
+        On a CPU, they run on spare threads if there are any. Each has one thread, so no output changes.
+        """
+        map_passes = self._executor.map if may_use_threads and self._threads > 1 else map
+        launched = list(map_passes(self.engine.launch, passes))
+        results = [pending.result() for pending in launched]
+
+        starts = itertools.accumulate((len(result.values) for result in results), initial=0)
+        overflowed = [start + row for result, start in zip(results, starts, strict=False) for row in result.overflowed]
+        return Outputs(np.concatenate([result.values for result in results]), overflowed)
 
     @cached_property
     def _executor(self) -> ThreadPoolExecutor:
@@ -268,9 +295,13 @@ class Task(ABC):
         """Return this task's probabilities and those of `reference`, which must be equal."""
         return self.scores(items), self.expected(items)
 
-    def classify_preprocessed(self, inputs: Sequence[Any]) -> tuple[Probabilities, IntArray | None]:
-        """Return `scores_preprocessed`, and the model's answers if they can differ from the most probable class."""
-        return self.scores_preprocessed(inputs), None
+    def scores(self, items: Sequence[Any]) -> Probabilities:
+        """(items, outputs): the probabilities that are served."""
+        return self.classify_preprocessed(self.encode(items)).probs
+
+    def _known_obstacle(self) -> str:
+        """Return the reason why this kind of model runs without CUDA graphs, or an empty string."""
+        return ""
 
     def _prepare(self, network: Any) -> None:  # noqa: B027
         """Compute what a network needs for all items, once it is on its device."""
@@ -280,15 +311,31 @@ class Task(ABC):
 
     @abstractmethod
     def _probes(self) -> list[Inputs]:
-        """Inputs for `engines.chosen`."""
+        """Inputs for `chosen_engine`."""
 
     @abstractmethod
     def made_up(self) -> list[Any]:
         """A few items of several sizes."""
 
     @abstractmethod
-    def scores(self, items: Sequence[Any]) -> Probabilities:
-        """(items, outputs): the probabilities that are served."""
+    def encode(self, items: Sequence[Any]) -> Sequence[Any]:
+        """Return the preprocessed items."""
+
+    @abstractmethod
+    def _buckets(self) -> Buckets:
+        """Return the shapes that may have a CUDA graph."""
+
+    @abstractmethod
+    def _max_rows(self, batch_size: int) -> int:
+        """Return the most rows that a batch gives the network."""
+
+    @abstractmethod
+    def _example(self, shape: Shape, seed: int) -> HostInputs:
+        """Return synthetic inputs. See `coe.members.engines.rehearsal.Examples`."""
+
+    @abstractmethod
+    def _graph_passes(self, buckets: Buckets, items: Sequence[Any], batch_sizes: Sequence[int]) -> GraphUse:
+        """Describe the padded passes of typical batches."""
 
     @property
     @abstractmethod
@@ -300,8 +347,8 @@ class Task(ABC):
         """The passes in which a GPU would run typical batches of these items. See `Runner.gpu_passes`."""
 
     @abstractmethod
-    def scores_preprocessed(self, inputs: Sequence[Any]) -> Probabilities:
-        """The same as `scores`, for the results of `steps`."""
+    def classify_preprocessed(self, inputs: Sequence[Any]) -> BatchReply:
+        """Return the reply to preprocessed items, with the probabilities in the order of the outputs."""
 
     @abstractmethod
     def expected(self, items: Sequence[Any]) -> Probabilities:
@@ -313,8 +360,8 @@ class Pictures(Task):
 
     kind = "ImageClassification"
 
-    def __init__(self, source: Source, pool: Pool, device: str) -> None:
-        super().__init__(source, pool, device)
+    def __init__(self, source: Source, pool: Pool, target: Target) -> None:
+        super().__init__(source, pool, target)
         self._processor = ImageProcessor(checkpoint.read_processor(source, self.config))
         self.is_fast = pool.is_picture and source.member.preprocessing == "fast"
 
@@ -338,31 +385,54 @@ class Pictures(Task):
         """Return the output of the model's own processor, of shape (1, 3, height, width)."""
         return self._processor.pixel_values(images.decoded(item) if isinstance(item, bytes) else _opened(item))
 
-    def scores(self, items: Sequence[Any]) -> Probabilities:
-        return self.scores_preprocessed(self._images.preprocess([item] for item in items))
+    def encode(self, items: Sequence[Any]) -> Sequence[Any]:
+        """Return the outputs of the processor, or uint8 crops."""
+        return self._images.preprocess([item] for item in items)
 
-    def scores_preprocessed(self, inputs: Sequence[NDArray[Any]]) -> Probabilities:
-        """Return the probabilities for outputs of the processor, or for uint8 crops."""
-        return self._from_logits(np.concatenate(self._run_passes(self._passes(inputs))))
+    def classify_preprocessed(self, inputs: Sequence[NDArray[Any]]) -> BatchReply:
+        """Return the reply to outputs of the processor, or to uint8 crops."""
+        outputs = self._run_passes(self._passes(inputs))
+        return BatchReply(self._from_logits(outputs.values), overflowed=outputs.overflowed)
 
     def _passes(self, inputs: Sequence[NDArray[Any]]) -> Iterator[Inputs]:
-        for shape, alike in itertools.groupby(inputs, key=np.shape):
+        for _, alike in itertools.groupby(inputs, key=np.shape):
             while part := list(itertools.islice(alike, MAX_PICTURES[self.device])):
-                yield {"pixel_values": self._normalize(part) if len(shape) == 3 else np.concatenate(part)}
+                yield self._pass_inputs(part)
+
+    def _pass_inputs(self, images: Sequence[NDArray[Any]]) -> Inputs:
+        if images[0].ndim == 4:
+            return {"pixel_values": np.concatenate(images)}
+
+        assert self._processor.transform is not None
+        return {"pixel_values": Crops(images, self._processor.transform.normalization)}
 
     def gpu_passes(self, items: Sequence[Any], batch_sizes: Sequence[int]) -> Mapping[int, tuple[float, ...]]:
         """Return passes of at most `MAX_PICTURES` images."""
         del items
-        limit = MAX_PICTURES["cuda"]
-        return {size: tuple(min(limit, size - start) for start in range(0, size, limit)) for size in batch_sizes}
+        return {size: _picture_passes(size) for size in batch_sizes}
 
-    def _normalize(self, crops: Sequence[NDArray[np.uint8]]) -> Any:
-        """Return the network's input: a tensor on its device, or an array for an engine that runs a graph."""
-        assert self._processor.transform is not None
-        normalization = self._processor.transform.normalization
-        if self.engine.name in engines.OF_GRAPHS:
-            return normalization.apply(crops).numpy()
-        return normalization.apply(crops, self.device)
+    def _buckets(self) -> Buckets:
+        return Buckets().up_to(rows=MAX_PICTURES["cuda"])
+
+    def _max_rows(self, batch_size: int) -> int:
+        return batch_size
+
+    def _known_obstacle(self) -> str:
+        shapes = {np.shape(image) for image in self._encoded_examples}
+        return "" if len(shapes) == 1 else "its processor gives images different shapes"
+
+    @cached_property
+    def _encoded_examples(self) -> Sequence[Any]:
+        return self.encode(self.made_up())
+
+    def _example(self, shape: Shape, seed: int) -> HostInputs:
+        return HostInputs.of(self._pass_inputs([self._encoded_examples[0]] * shape.rows)).varied(seed)
+
+    def _graph_passes(self, buckets: Buckets, items: Sequence[Any], batch_sizes: Sequence[int]) -> GraphUse:
+        del items
+        shapes = {size: map(buckets.shape_for, _picture_passes(size)) for size in batch_sizes}
+        passes = {size: tuple(shape.size for shape in own if shape) for size, own in shapes.items()}
+        return GraphUse(buckets=buckets, passes=passes)
 
     def compare(self, items: Sequence[Any]) -> tuple[Probabilities, Probabilities]:
         """Compare with the model's own processor on both sides. `ImageProcessor` verifies the fast equivalent."""
@@ -371,13 +441,18 @@ class Pictures(Task):
             images.made_up(0) if isinstance(item, bytes) and is_oversized(images.image_size(item)) else item
             for item in items
         ]
-        return self.scores_preprocessed([self._pixel_values(item) for item in items]), self.expected(items)
+        return self.classify_preprocessed([self._pixel_values(item) for item in items]).probs, self.expected(items)
 
     def expected(self, items: Sequence[Any]) -> Probabilities:
         if self.source.graph is not None:
-            return np.concatenate([self.scores_preprocessed([self._pixel_values(item)]) for item in items])
+            return np.concatenate([self.classify_preprocessed([self._pixel_values(item)]).probs for item in items])
         pipeline = self._pipeline("image-classification", image_processor=self._processor.inner)
         return self._in_columns(pipeline, map(_opened, items))
+
+
+def _picture_passes(batch_size: int) -> tuple[int, ...]:
+    limit = MAX_PICTURES["cuda"]
+    return tuple(min(limit, batch_size - start) for start in range(0, batch_size, limit))
 
 
 def _opened(item: Any) -> Any:

@@ -5,8 +5,8 @@ from __future__ import annotations
 import logging
 from collections.abc import Iterator, Mapping, Sequence
 from contextlib import contextmanager, suppress
-from dataclasses import replace
 from functools import cached_property
+from itertools import chain
 from typing import Any
 
 import numpy as np
@@ -16,16 +16,23 @@ from coe.errors import Remedy
 from coe.io.data.labels import listed, softmax
 from coe.io.storage.proposed_keys import ModelKeys
 from coe.members.devices.assignment import is_out_of_memory
-from coe.members.hub import checkpoint, engines
+from coe.members.engines.base import Inputs, Network, Outputs, are_equal, tolerance
+from coe.members.engines.cuda_graphs import CudaGraphs
+from coe.members.engines.exported import HostEngine
+from coe.members.engines.host_inputs import HostInputs
+from coe.members.engines.in_torch import TorchEngine
+from coe.members.engines.target import Target
+from coe.members.hub import checkpoint
 from coe.members.hub.classes import ClassMap, class_words
-from coe.members.hub.engines import Inputs, Network
-from coe.members.hub.lengths import groups, padded_passes
+from coe.members.hub.lengths import bucket_groups, groups, padded_passes, typical_lengths
 from coe.members.hub.source import Source
 from coe.members.hub.tasks import Task
 from coe.members.hub.tokenizing import MAX_WINDOWS, Sequences, TextCapacity, TextEncoder, TokenRow
+from coe.members.interface import BatchReply
 from coe.members.label_scores import sigmoid_scores
 from coe.members.preprocessing import Step
 from coe.types import IntArray, Pool, Probabilities
+from coe.types.shapes import Buckets, GraphUse, PassCosts, Shape
 
 log = logging.getLogger("coe.member")
 
@@ -33,6 +40,8 @@ CPU_CALL_TOKENS = 8
 """The fixed cost of a pass on a CPU, in tokens; measured with DistilBERT."""
 GPU_CALL_TOKENS = 512
 """The same on a GPU, for a float32 network of `BERT_WIDTH`: about the tokens that it computes during the launches."""
+REPLAY_SHARE = 0.25
+"""The fixed cost of a CUDA graph's replay as a share of that, until a GPU has measured both."""
 BERT_WIDTH = 768
 MAX_TOKENS = {"cpu": 1024, "cuda": 32_768}
 WARM_UP_TOKENS = 512
@@ -49,8 +58,8 @@ class Texts(Task):
     _prompt = ""
     _hypotheses: Sequence[str] = ()
 
-    def __init__(self, source: Source, pool: Pool, device: str) -> None:
-        super().__init__(source, pool, device)
+    def __init__(self, source: Source, pool: Pool, target: Target) -> None:
+        super().__init__(source, pool, target)
         self._tokenizer = checkpoint.read_tokenizer(source, self.config)
         inner = self.config.get_text_config()
         if source.base is not None and getattr(inner, "pad_token_id", None) is None:
@@ -139,26 +148,26 @@ class Texts(Task):
 
     @cached_property
     def steps(self) -> tuple[Step, ...]:
-        """The loaded model's tokenization, from items to the input of `scores_preprocessed`."""
+        """The loaded model's tokenization, from items to the input of `classify_preprocessed`."""
         return self._encoder.steps(has_pairs=self.pool.is_record)
-
-    def scores(self, items: Sequence[Any]) -> Probabilities:
-        """Return the probabilities that are served, of shape (items, outputs)."""
-        return self.scores_preprocessed(self.encode(items))
 
     def encode(self, items: Sequence[Any]) -> list[Sequences]:
         """Return the result of `steps` for some items."""
         return self._encoder.encode(items)
 
-    def scores_preprocessed(self, inputs: Sequence[Sequence[TokenRow]]) -> Probabilities:
-        """Return the probabilities for each item's tokenized sequences."""
-        rows = [row for sequences in inputs for row in sequences]
-        scores = self._probabilities(self._outputs(rows, self._passes(rows, self.device)))
-        if len(scores) == len(inputs):
-            return scores
+    def classify_preprocessed(self, inputs: Sequence[Sequence[TokenRow]]) -> BatchReply:
+        """Return the reply to each item's tokenized sequences."""
+        outputs = self._all_outputs([row for sequences in inputs for row in sequences])
+        scores = self._probabilities(outputs.values)
+        if len(scores) != len(inputs):
+            n_windows = [self._count_windows(sequences) for sequences in inputs]
+            scores = np.stack([self._highest(windows) for windows in np.split(scores, np.cumsum(n_windows)[:-1])])
 
-        n_windows = [self._count_windows(sequences) for sequences in inputs]
-        return np.stack([self._highest(windows) for windows in np.split(scores, np.cumsum(n_windows)[:-1])])
+        if not outputs.overflowed:
+            return BatchReply(scores)
+
+        item_of_row = np.repeat(np.arange(len(inputs)), list(map(len, inputs)))
+        return BatchReply(scores, overflowed=np.unique(item_of_row[list(outputs.overflowed)]).tolist())
 
     def _highest(self, windows: Probabilities) -> Probabilities:
         """Return each label's highest score, or the window in which the class with a threshold is most probable."""
@@ -177,7 +186,7 @@ class Texts(Task):
         """Return the probabilities of the pipeline, or of a graph for one sequence at a time."""
         if self.source.graph is not None:
             rows = [row for sequences in self._encoder.encode_with_library(items) for row in sequences]
-            return self._probabilities(self._outputs(rows, list(np.arange(len(rows))[:, None])))
+            return self._probabilities(self._outputs(rows, list(np.arange(len(rows))[:, None])).values)
 
         tokenizer = checkpoint.read_tokenizer(self.source, self.config)
         tokenizer.model_max_length = self._longest
@@ -185,11 +194,16 @@ class Texts(Task):
 
     def gpu_passes(self, items: Sequence[Any], batch_sizes: Sequence[int]) -> Mapping[int, tuple[float, ...]]:
         """Return the passes in which a GPU would run typical batches of these texts, with their padding."""
+        lengths = self._sequence_lengths(items)
+        return {size: padded_passes(lengths, size, lambda own: self._groups(own, "cuda")) for size in batch_sizes}
+
+    def _sequence_lengths(self, items: Sequence[Any]) -> IntArray:
+        """Return the computed tokens of each sequence of each item, of shape (items, sequences); 0 for none."""
         encoded = self.encode(items)
         lengths = np.zeros((len(encoded), max(map(len, encoded))), dtype=np.int64)
         for item_lengths, sequences in zip(lengths, encoded, strict=True):
             item_lengths[: len(sequences)] = [self.engine.width or self._computed_tokens(row) for row in sequences]
-        return {size: padded_passes(lengths, size, lambda own: self._groups(own, "cuda")) for size in batch_sizes}
+        return lengths
 
     @contextmanager
     def without_network(self) -> Iterator[None]:
@@ -197,7 +211,7 @@ class Texts(Task):
         engine, device = self.engine, self.device
         output = engine.run(self._padded(self._rows(self.made_up())[:1]))
 
-        self.engine = replace(engine, run=lambda inputs: output.repeat(len(inputs["input_ids"]), axis=0))
+        self.engine = HostEngine(engine.name, lambda inputs: output.repeat(len(inputs["input_ids"]), 0), engine.width)
         self.device = "cuda"
         try:
             yield
@@ -226,10 +240,10 @@ class Texts(Task):
         self._may_group = self._may_pad or self._is_same_together(equally_long)
 
     def _is_same_together(self, rows: Sequence[TokenRow]) -> bool:
-        alone = self._comparable(np.concatenate([self._run(self._padded([row])) for row in rows]))
+        alone = self._comparable(np.concatenate([self.engine.run(self._padded([row])) for row in rows]))
         with suppress(Exception):  # such as that of a graph for one text
-            together = self._comparable(self._run(self._padded(rows)))
-            return engines.are_equal(together, alone, engines.tolerance(self.dtype))
+            together = self._comparable(self.engine.run(self._padded(rows)))
+            return are_equal(together, alone, tolerance(self.dtype))
         return False
 
     def _comparable(self, outputs: NDArray[np.float32]) -> NDArray[np.float32]:
@@ -244,6 +258,52 @@ class Texts(Task):
     def _rows(self, items: Sequence[Any]) -> list[TokenRow]:
         return [row for sequences in self._encoder.encode(items) for row in sequences]
 
+    # --- CUDA graphs --------------------------------------------------------------------------------------------------
+
+    @property
+    def _graphs(self) -> CudaGraphs | None:
+        return self.engine.graphs if isinstance(self.engine, TorchEngine) else None
+
+    def _known_obstacle(self) -> str:
+        if self.config.is_encoder_decoder:
+            return "it looks for the end of each text on the host"
+        return "" if self._may_pad else "padding changes its outputs"
+
+    def _buckets(self) -> Buckets:
+        return Buckets.for_texts(self.token_limit)
+
+    def _max_rows(self, batch_size: int) -> int:
+        return batch_size * (len(self._hypotheses) or 1) * (MAX_WINDOWS if self._uses_windows else 1)
+
+    def _example(self, shape: Shape, seed: int) -> HostInputs:
+        """Return rows of random words. For an odd seed they have random lengths, and otherwise they fill the shape."""
+        random = np.random.default_rng(seed)
+        sentence = self._rows([SENTENCE])[0]
+        row = {name: np.resize(values, shape.tokens).tolist() for name, values in sentence.items()}
+
+        lengths = random.integers(1, shape.tokens, shape.rows) if seed % 2 else np.full(shape.rows, shape.tokens)
+        words = random.choice(row["input_ids"], shape)
+        words[:, 0] = row["input_ids"][0]
+
+        rows = [
+            {name: values[:length] for name, values in row.items()} | {"input_ids": ids[:length]}
+            for ids, length in zip(words.tolist(), lengths.tolist(), strict=True)
+        ]
+        return HostInputs.of(self._padded(rows, shape.tokens))
+
+    def _graph_passes(self, buckets: Buckets, items: Sequence[Any], batch_sizes: Sequence[int]) -> GraphUse:
+        sample = self._sequence_lengths(items)
+        costs = PassCosts(replay=REPLAY_SHARE * self._gpu_call_tokens, launches=buckets.max_size)
+
+        def sizes(batch_size: int) -> Iterator[int]:
+            lengths = typical_lengths(sample, batch_size)
+            for rows in bucket_groups(lengths, buckets, costs, self._max_pass_tokens["cuda"]):
+                shape = Shape(len(rows), int(lengths[rows].max()))
+                yield (buckets.shape_for(*shape) or shape).size
+
+        item_size = float(sample.sum() / len(sample))
+        return GraphUse(buckets=buckets, item_size=item_size, passes={size: tuple(sizes(size)) for size in batch_sizes})
+
     # --- Warm-up ------------------------------------------------------------------------------------------------------
 
     def warm_up(self, batch_size: int) -> None:
@@ -257,9 +317,9 @@ class Texts(Task):
         rows = [row for row in self._rows([" ", "a", "a " * n_words]) if row["input_ids"]]
         shortest, *_, longest = sorted(rows, key=lambda row: len(row["input_ids"]))
 
-        self._run_largest_pass(longest, n_sequences * (MAX_WINDOWS if self._uses_windows else 1))
+        self._run_largest_pass(longest, self._max_rows(batch_size))
         self._run_largest_pass(shortest, n_sequences)
-        self._run(self._padded([shortest]))
+        self.engine.run(self._padded([shortest]))
 
     def _run_largest_pass(self, row: TokenRow, max_rows: int) -> None:
         """Run as many copies of a row as a pass may have. If they do not fit, lower that limit for all later passes.
@@ -284,7 +344,7 @@ class Texts(Task):
 
     def _fits(self, rows: Sequence[TokenRow]) -> bool:
         try:
-            self._run(self._padded(rows))
+            self.engine.run(self._padded(rows))
         except Exception as error:  # each engine has its own type
             if not is_out_of_memory(error):
                 raise
@@ -305,6 +365,9 @@ class Texts(Task):
         return [positions[group] for positions in alike for group in self._groups(lengths[positions], device)]
 
     def _groups(self, lengths: IntArray, device: str) -> list[IntArray]:
+        if (graphs := self._graphs) is not None:
+            return bucket_groups(lengths, graphs.buckets, graphs.costs, self._max_pass_tokens[device])
+
         call_tokens = self.cpu_call_tokens if device == "cpu" else self._gpu_call_tokens
         max_tokens = self._max_pass_tokens[device] if self._may_group else 1
         passes = groups(lengths, call_tokens, max_tokens, may_pad=self._may_pad)
@@ -325,27 +388,39 @@ class Texts(Task):
     def _gpu_call_tokens(self) -> float:
         """The fixed cost of a pass on a GPU. A token's work grows with the square of the width, and launches do not."""
         width: int = getattr(self.config.get_text_config(), "hidden_size", BERT_WIDTH)
-        speedup = 1 if self.source.variant.precision == "float32" else 2
+        speedup = 1 if self.target.variant.precision == "float32" else 2
         return GPU_CALL_TOKENS * speedup * (BERT_WIDTH / width) ** 2
 
-    def _outputs(self, rows: Sequence[TokenRow], passes: Sequence[IntArray]) -> NDArray[np.float32]:
+    def _all_outputs(self, rows: Sequence[TokenRow]) -> Outputs:
+        return self._outputs(rows, self._passes(rows, self.device))
+
+    def _outputs(self, rows: Sequence[TokenRow], passes: Sequence[IntArray]) -> Outputs:
         """Return the network's outputs in the order of the rows."""
         inputs = (self._padded([rows[position] for position in own.tolist()]) for own in passes)
-        is_long = self._width(rows) > MAX_TOKENS["cpu"]  # several such passes at once could exhaust the memory
-        outputs = list(map(self._run, inputs)) if is_long else self._run_passes(inputs)
-        return np.concatenate(outputs)[np.argsort(np.concatenate(passes))]
+
+        # Several long passes at once could exhaust the memory.
+        is_long = self._threads > 1 and self._width(rows) > MAX_TOKENS["cpu"]
+        outputs = self._run_passes(inputs, may_use_threads=not is_long)
+
+        positions = np.concatenate(passes)
+        return Outputs(outputs.values[np.argsort(positions)], sorted(positions[list(outputs.overflowed)].tolist()))
 
     def _width(self, rows: Sequence[TokenRow]) -> int:
-        return self.engine.width or max(len(row["input_ids"]) for row in rows)
+        """Return the tokens to which a pass is padded."""
+        longest = max(len(row["input_ids"]) for row in rows)
+        bucket = None if self._graphs is None else self._graphs.buckets.shape_for(len(rows), longest)
+        return self.engine.width or (longest if bucket is None else bucket.tokens)
 
-    def _padded(self, rows: Sequence[TokenRow]) -> Inputs:
+    def _padded(self, rows: Sequence[TokenRow], width: int | None = None) -> Inputs:
         """Return arrays (rows, tokens). They are padded on the right, because on the left positions would move."""
-        shape = (len(rows), self._width(rows))
-        inputs = {name: np.zeros(shape, dtype=np.int64) for name in rows[0]}
+        lengths = np.array([len(row["input_ids"]) for row in rows])
+        is_token = np.arange(width or self._width(rows)) < lengths[:, None]
+        n_tokens = int(lengths.sum())
+
+        inputs = {name: np.zeros(is_token.shape, dtype=np.int64) for name in rows[0]}
         inputs["input_ids"][:] = max(0, self._pad_id or 0)
         for name, array in inputs.items():
-            for position, row in enumerate(rows):
-                array[position, : len(row[name])] = row[name]
+            array[is_token] = np.fromiter(chain.from_iterable([row[name] for row in rows]), np.int64, n_tokens)
 
         checkpoint.check_token(self.source, self.config, self._tokenizer, int(inputs["input_ids"].max()))
         return inputs

@@ -110,9 +110,9 @@ class Geometry:
         return resized.window[top : top + self.crop[0], left : left + self.crop[1]]
 
 
-def stack_channels_first(images: list[Pixels]) -> NDArray[np.uint8]:
-    """Return images of one size as a contiguous batch of shape (n, 3, height, width)."""
-    batch = np.empty((len(images), 3, *images[0].shape[:2]), dtype=np.uint8)
+def stack_channels_first(images: list[Pixels], out: NDArray[np.uint8] | None = None) -> NDArray[np.uint8]:
+    """Return images of one size as a contiguous batch of shape (n, 3, height, width), in `out` if that is given."""
+    batch = np.empty((len(images), 3, *images[0].shape[:2]), dtype=np.uint8) if out is None else out
     for row, image in enumerate(images):
         batch[row] = image.transpose(2, 0, 1)
     return batch

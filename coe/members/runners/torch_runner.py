@@ -2,7 +2,7 @@
 
 Without a factory, `weights` holds the whole module (`coe.members.runners.torch_files`). It maps a batch (n, *input_shape) to
 logits or a softmax (n, classes); for two classes one logit or one sigmoid is enough. It runs on the device that it is placed on
-(`coe.members.devices.assignment`), in the member's precision and engine. On a CPU it has one thread.
+(`coe.members.engines.target`), in the member's precision and engine. On a CPU it has one thread.
 
 Image files are preprocessed as the member's `image` describes (`coe.members.images.options`). Alternatively, its
 `preprocess` function prepares any kind of item (`coe.members.runners.torch_calls`).
@@ -13,7 +13,7 @@ from __future__ import annotations
 import logging
 import time
 from collections.abc import Callable, Mapping, Sequence
-from contextlib import closing
+from contextlib import closing, nullcontext, suppress
 from functools import partial
 from pathlib import Path
 from typing import Any
@@ -37,6 +37,7 @@ from coe.members.remote import resolved
 from coe.members.runners.onnx_pixels import PixelFormat
 from coe.members.scores import score_cut
 from coe.types import Member, Pool, Probabilities
+from coe.types.shapes import Buckets, GraphUse, Shape
 from coe.types.variants import Variant
 
 try:
@@ -45,9 +46,14 @@ try:
     from safetensors.torch import load_file
 
     from coe.members.devices import torch_device, torch_fitness, torch_repairs, torch_work
-    from coe.members.devices.float16_on_cpu import evaluation_mode
-    from coe.members.hub import engines
-    from coe.members.images.torch_images import Normalization
+    from coe.members.engines.base import IN_ONNXRUNTIME, Engine, Network, Outputs, size_bytes
+    from coe.members.engines.choice import chosen_engine
+    from coe.members.engines.host_inputs import HostInputs
+    from coe.members.engines.in_torch import TorchEngine
+    from coe.members.engines.overflow import widened
+    from coe.members.engines.rehearsal import capture_obstacle
+    from coe.members.engines.target import target_of
+    from coe.members.images.torch_images import Crops, Normalization
     from coe.members.runners import torch_files
     from coe.members.runners.torch_calls import (
         Arguments,
@@ -70,6 +76,9 @@ GIB = 2**30
 SLOW_BATCH_S = 0.1
 """A module that is faster gains little from spare threads."""
 
+_EndsWith = Callable[[Callable[[Any, Any], bool]], bool]
+"""Applies a test of the module's last operation to the current batch."""
+
 
 class TorchRunner(Runner):
     """A runner that calls ``factory(**options)``, loads the weights into the result, and applies softmax to its logits."""
@@ -84,12 +93,13 @@ class TorchRunner(Runner):
         self._member = member
         self._base_dir = base_dir
         self._pool = pool
-        self.variant = Variant(member.precision or "float32", member.engine or "torch")
-        self._dtype = getattr(torch, self.variant.precision)
-        is_graph = self.variant.engine in engines.IN_ONNXRUNTIME  # its session has the GPU, and the module stays here
-        self._device = "cpu" if is_graph else torch_device.chosen_device(member.name, self.variant.precision)
-        self._module: Any = None
-        self._call: Any = None
+
+        target = target_of(member, Variant(member.precision or "float32", member.engine or "torch"))
+        self.variant = target.variant
+        self._dtype = target.dtype
+        self._device = target.module_device
+        self._in_torch: TorchEngine | None = None
+        self._exported: Engine | None = None
         self._is_repaired = False
         self._logits = Logits()
 
@@ -97,8 +107,7 @@ class TorchRunner(Runner):
         self.casts_integers = False
         """Whether the module needs floats although the pool has integers."""
         self._spare_threads = spare_threads()
-        self._preprocess_s = 0.0
-        self._total_s = 0.0
+        self._busy_s = 0.0
 
         self._images: ImagePipeline | None = None
         if (pool.is_picture or member.image) and member.preprocess is None:
@@ -111,6 +120,7 @@ class TorchRunner(Runner):
         self._images = ImagePipeline(
             crop_steps(geometry, "torch" if self._member.preprocessing == "fast" else "pillow")
         )
+        self._blank_crop = np.zeros((*geometry.crop, 3), dtype=np.uint8)
         self.decodes_in_threads = True
 
         pixels = PixelFormat(image_options(self._member), self._pool, self._where)
@@ -123,22 +133,38 @@ class TorchRunner(Runner):
 
     def time_shares(self) -> tuple[float, float]:
         """Return the shares of preprocessing and of the module in the CPU time so far."""
-        if self._preprocess is not None and self._total_s:
-            host_share = self._preprocess_s / self._total_s
-            return host_share, 1 - host_share
+        if self._preprocess is not None and self._busy_s:
+            network_share = min(1.0, (self._exported or self._engine).cpu_s / self._busy_s)
+            return 1 - network_share, network_share
         return super().time_shares() if self._images is None else self._images.time_shares()
 
     def load(self) -> None:
         """Build the module and load its weights; `InvalidInput` where the two do not fit."""
         torch.set_num_threads(compute_threads())
-        self._module = self._ready_module(self._device)
-        self._mode = evaluation_mode(self._device, self._dtype, self.variant.engine)
+        self._in_torch = self._new_engine()
 
         if self._member.preprocess is not None:
             self._preprocess = load_function(self._member.preprocess, self._member, self._base_dir)
         if self._pool.is_integer and not self._pool.tensors:
             self.casts_integers = not self._accepts(self._pool.input_dtype) and self._accepts("float32")
-        self._call = self._in_engine()
+        if self.variant.engine in IN_ONNXRUNTIME:
+            self._exported = self._export()
+
+    @property
+    def _engine(self) -> TorchEngine:
+        assert self._in_torch is not None, "call load() first"
+        return self._in_torch
+
+    def _new_engine(self, *, retarget: bool = False) -> TorchEngine:
+        return TorchEngine(
+            self._ready_module(self._device, retarget=retarget),
+            self._device,
+            self._dtype,
+            "compile" if self.variant.engine == "compile" else "torch",
+            call=batch_logits,
+            checks_indices=True,
+            has_rows_first=self._member.preprocess is None,
+        )
 
     def _ready_module(self, device: str, *, retarget: bool = False) -> Any:
         """Return a new module on a device, in the member's precision and in evaluation mode."""
@@ -147,7 +173,7 @@ class TorchRunner(Runner):
             torch_repairs.retarget_script(module, device)
         if self._pool.tensors:
             self._signature = forward_signature(module)
-        if self._member.precision is not None:
+        if self._member.precision is not None or self.variant.precision != "float32":
             module = module.to(self._dtype)
         return torch_files.for_inference(module.to(device), self._where)
 
@@ -155,8 +181,8 @@ class TorchRunner(Runner):
         """Return whether the module runs on zeros of a type."""
 
         def run() -> None:
-            with torch.inference_mode(), self._mode():
-                logits_of(self._module, self.input_tensor(blank_batch(self._pool, 2).astype(dtype)))
+            with torch.inference_mode():
+                self._engine.call_module(self.input_tensor(blank_batch(self._pool, 2).astype(dtype)), 2)
 
         try:
             self._with_repair(run)
@@ -173,74 +199,102 @@ class TorchRunner(Runner):
             self._load_weights(module, resolved(self._member.weights, self._base_dir))
         return module
 
-    def _in_engine(self) -> Any:
-        """The module as a function of a tensor, in the member's engine."""
-        module, engine = self._module, self.variant.engine
-        if engine == "compile":
-            return torch.compile(module, dynamic=True)
-        if engine == "torch":
-            if self._device == "cuda":
-                torch_device.guard_embeddings(module)
-            return module
-        network = engines.Network(module, lambda module, inputs: logits_of(module, inputs["items"]))
-        trials = [{"items": self._trial_input(size)} for size in (2, 1, 3)]
+    def _export(self) -> Engine:
+        """Return the module in ONNX Runtime."""
+        engine = self.variant.engine
+        network = Network(self._engine.module, lambda module, inputs: logits_of(module, inputs["items"]))
+        trials = [{"items": self._blank_inputs(size)} for size in (2, 1, 3)]
+        if isinstance(trials[0]["items"], Mapping | Arguments) or self._pool.is_text:
+            rule = f"needs one input of a fixed shape for `engine: {engine}`"
+            raise self._invalid(rule, remedy="write `engine: torch`")
+
         try:
-            run = engines.chosen(
-                network, engine, fingerprint(self._member, self._base_dir), trials, self._member.name
-            ).run
+            return chosen_engine(network, engine, fingerprint(self._member, self._base_dir), trials, self._member.name)
         except ValueError as error:
             raise self._invalid(f"cannot run with `engine: {engine}`", str(error), "write `engine: torch`") from error
-        return lambda inputs: torch.from_numpy(run({"items": inputs.numpy()}))
 
-    def _trial_input(self, size: int) -> Any:
-        """Return an input of the module for exporting it."""
-        batch = blank_batch(self._pool, size)
+    def _inputs(self, batch: Batch) -> Any:
+        """Return the module's input for a batch, on the host and not yet rounded."""
         if self._images is not None:
-            return batch
-
-        inputs = to_device(self.input_tensor(batch), "cpu", torch.float32)
-        if isinstance(inputs, Mapping | Arguments) or self._pool.is_text:
-            rule = f"needs one input of a fixed shape for `engine: {self.variant.engine}`"
-            raise self._invalid(rule, remedy="write `engine: torch`")
-        return inputs.numpy()
-
-    def _normalize(self, crops: Sequence[Any]) -> Any:
-        return self._normalization.apply(crops, self._device).to(self._dtype)
-
-    def input_tensor(self, batch: Batch) -> Any:
-        """Return the module's input for a batch, on its device."""
-        if self._images is not None:
-            return self._normalize(self._images.preprocess(batch))
+            return Crops(self._images.preprocess(batch), self._normalization)
 
         batch = np.asarray(batch, dtype=np.float32 if self.casts_integers else None)
         if self._preprocess is not None:
-            return to_device(preprocess_batch(self._preprocess, batch, self._pool), self._device, self._dtype)
+            return map_tensors(torch.as_tensor, preprocess_batch(self._preprocess, batch, self._pool))
         if self._pool.tensors:
-            arguments = as_arguments(split_tensors(batch, self._pool.tensors), self._signature)
-            return to_device(arguments, self._device, self._dtype)
-        return to_device(torch.tensor(batch), self._device, self._dtype)  # a copy, since the array may be read-only
+            return as_arguments(split_tensors(batch, self._pool.tensors), self._signature)
+        return batch
+
+    def _blank_inputs(self, rows: int) -> Any:
+        if self._images is not None:
+            return Crops([self._blank_crop] * rows, self._normalization)
+        return self._inputs(blank_batch(self._pool, rows))
+
+    def input_tensor(self, batch: Batch) -> Any:
+        """Return the module's input for a batch, on its device. For images, this works before `load`."""
+        inputs = HostInputs.of(self._inputs(batch), len(batch))
+        return inputs.arguments(inputs.copied_to(self._device), self._dtype)
 
     def logits(self, batch: Batch) -> Any:
         """Return the module's raw outputs for a batch, as an array."""
-        return self._forward(self.input_tensor(batch), len(batch))
+        return self._forward(self._inputs(batch), len(batch)).values
 
     def work(self, batch: Batch) -> Work:
         """The operations of the module in eager mode."""
+        module = self._engine.module
         inputs = self.input_tensor(batch)
         with torch.inference_mode():
-            return torch_work.counted(self._module, lambda: batch_logits(self._module, inputs, len(batch)), len(batch))
+            return torch_work.counted(module, lambda: batch_logits(module, inputs, len(batch)), len(batch))
+
+    def graph_use(self, batch: Batch, batch_sizes: Sequence[int]) -> GraphUse | None:
+        """Rehearse a capture. A batch takes one pass."""
+        if self._exported is not None:
+            return None
+        if self._has_any_shape:
+            return GraphUse(obstacle="its `preprocess` may give texts or rows any shape")
+
+        buckets = Buckets()
+        if obstacle := capture_obstacle(self._engine, buckets, self._example):
+            return GraphUse(obstacle=obstacle)
+        if HostInputs.of(self._inputs(batch[:2])).row_format != self._example(Shape(2), 1).row_format:
+            return GraphUse(obstacle="its `preprocess` gives items different shapes")
+
+        shapes = {size: buckets.shape_for(size) or Shape(size) for size in batch_sizes}
+        return GraphUse(buckets=buckets, passes={size: (shape.size,) for size, shape in shapes.items()})
+
+    def optimize(self, batch_size: int) -> str:
+        """Capture the graphs for batches up to a size."""
+        if self._device != "cuda":
+            return ""
+
+        with suppress(Exception):  # the warm-up reports a module that fails; this call only lets it be repaired
+            self._with_repair(lambda: self._forward(self._blank_inputs(2), 2))
+        if self.variant.engine != (self._member.engine or "torch"):
+            return "it mixes tensors of the CPU and the GPU, which rules out `engine: compile`"
+        return "" if self._has_any_shape else self._engine.optimize(Buckets().up_to(rows=batch_size), self._example)
+
+    def drop_graphs(self) -> bool:
+        """Free the graphs' memory."""
+        return self._engine.drop_graphs()
+
+    @property
+    def _has_any_shape(self) -> bool:
+        return self._preprocess is not None and (self._pool.is_text or self._pool.is_record)
+
+    def _example(self, shape: Shape, seed: int) -> HostInputs:
+        return HostInputs.of(self._blank_inputs(shape.rows), shape.rows).varied(seed)
 
     def gpu_fitness(self, batch: Batch) -> GpuFitness:
         """Judge the module's operators, and then the devices of its tensors."""
-        if self.variant.engine in engines.IN_ONNXRUNTIME:  # the export records no devices
+        if self.variant.engine in IN_ONNXRUNTIME:  # the export records no devices
             return RUNS
 
         self.load()
-        module = self._module
+        module = self._engine.module
         inputs = self.input_tensor(batch)
         run = partial(batch_logits, module, inputs, len(batch))
 
-        with torch.no_grad(), self._mode():
+        with torch.no_grad(), self._engine.mode():
             if (fitness := torch_fitness.operator_fitness(run)) != RUNS:
                 return fitness
             if any(map(is_exported, module.modules())) and not self._member.model:  # loading maps its devices
@@ -274,12 +328,12 @@ class TorchRunner(Runner):
 
         log.warning("%s has tensors on the wrong device, which are moved from now on", self._member.name)
         self._is_repaired = True
-        if isinstance(self._module, torch.jit.ScriptModule) and not self._member.model:
-            self._module = self._call = None  # so that the GPU never holds two copies
-            self._module = self._ready_module(self._device, retarget=True)
+        if isinstance(self._engine.module, torch.jit.ScriptModule) and not self._member.model:
+            self._in_torch = None  # so that the GPU never holds two copies
+            self._in_torch = self._new_engine(retarget=True)
         else:
-            self._mode = torch_repairs.AlignDevices
-        self._call = self._module
+            self._engine.run_eagerly_in(torch_repairs.AlignDevices)
+            self.variant = Variant(self.variant.precision, "torch")
         return run()
 
     def _built(self) -> Any:
@@ -313,49 +367,51 @@ class TorchRunner(Runner):
 
     def predict(self, batch: Batch) -> Probabilities:
         """Softmax over the logits."""
+        return self.classify(batch).probs
+
+    def classify(self, batch: Batch) -> BatchReply:
+        """Predict a batch, and report the rows that overflowed."""
         if self._images is not None:
-            return self._images.classify(batch, self.classify_preprocessed).probs
-        return self._with_repair(partial(self._predict_timed, batch))
+            return self._images.classify(batch, self.classify_preprocessed)
 
-    def _predict_timed(self, batch: Batch) -> Probabilities:
         started_s = time.process_time()
-        inputs = self.input_tensor(batch)
-        preprocessed_s = time.process_time()
-        probs = self._run(inputs, len(batch))
-
-        self._preprocess_s += preprocessed_s - started_s
-        self._total_s += time.process_time() - started_s
-        return probs
+        reply = self._reply(self._inputs(batch), len(batch))
+        self._busy_s += time.process_time() - started_s
+        return reply
 
     def classify_preprocessed(self, inputs: Sequence[Any]) -> BatchReply:
         """Predict images that have passed through `preprocessing`."""
-        return BatchReply(self._with_repair(lambda: self._run(self._normalize(inputs), len(inputs))))
+        return self._reply(Crops(inputs, self._normalization), len(inputs))
 
-    def _forward(self, inputs: Any, items: int) -> Any:
-        assert self._module is not None, "call load() first"
-        with torch.inference_mode(), self._mode():
-            return batch_logits(self._call, inputs, items).float().cpu().numpy()
+    def _forward(self, inputs: Any, items: int) -> Outputs:
+        if self._exported is None:
+            return self._engine.launch(inputs, items).result()
+        return self._exported.launch({"items": inputs}, items).result()
 
-    def _run(self, inputs: Any, items: int) -> Probabilities:
+    def _reply(self, inputs: Any, items: int) -> BatchReply:
         started_s = time.monotonic()
-        logits = self._forward(inputs, items)
+        outputs = self._with_repair(partial(self._forward, inputs, items))
         if self._spare_threads > 1 and time.monotonic() - started_s > SLOW_BATCH_S:
             torch.set_num_threads(self._spare_threads)
 
+        ends_with = partial(self._ends_with, inputs, outputs)
+        return BatchReply(self._probabilities(outputs.values, items, ends_with), overflowed=outputs.overflowed)
+
+    def _probabilities(self, logits: Any, items: int, ends_with: _EndsWith) -> Probabilities:
         if self._pool.labels:
-            return self._label_scores(logits, inputs)
+            return self._label_scores(logits, ends_with)
         if self._cut is not None:
             return self._cut.probabilities(logits)
         if is_one_output(logits.shape, self._pool) and len(logits) == items:
-            return self._of_one_output(logits, inputs)
+            return self._of_one_output(logits, ends_with)
         if logits.shape in ((items,), (items, 1)):
             rule = f"returns one number per item, but there are {len(self._pool.classes):,} classes"
             raise self._invalid(rule, remedy="for a regression, give it a `threshold`, which makes two classes")
         if logits.ndim != 2:
             raise self._invalid("must return logits of shape (items, classes)", str(logits.shape))
-        return self._of_class_outputs(logits, inputs)
+        return self._of_class_outputs(logits, ends_with)
 
-    def _of_class_outputs(self, values: Any, inputs: Any) -> Probabilities:
+    def _of_class_outputs(self, values: Any, ends_with: _EndsWith) -> Probabilities:
         """Return the module's own probabilities, or else the softmax of its logits."""
         if self._returns_distributions:
             if np.isnan(values).any():  # says nothing about the module, and is refused later
@@ -364,7 +420,7 @@ class TorchRunner(Runner):
             sums = values.sum(axis=1, keepdims=True)
             if self._is_softmax is None:
                 is_near = are_probabilities(values, MAX_SUM_ERROR)
-                self._is_softmax = is_near and self._ends_with(torch_files.ends_with_softmax, inputs)
+                self._is_softmax = is_near and ends_with(torch_files.ends_with_softmax)
 
             # The mean of several softmaxes shows only in its values.
             self._returns_distributions = self._is_softmax or are_probabilities(values)
@@ -372,28 +428,33 @@ class TorchRunner(Runner):
                 return np.asarray(values / sums, np.float32)
         return self._logits.probabilities(values, self._where, "")
 
-    def _ends_with(self, test: Callable[[Any, Any], bool], inputs: Any) -> bool:
-        """Apply a test of the module's last operation to the first item."""
-        with torch.inference_mode(), self._mode():
-            return test(partial(batch_logits, self._module, items=1), map_tensors(lambda tensor: tensor[:1], inputs))
+    def _ends_with(self, inputs: Any, outputs: Outputs, test: Callable[[Any, Any], bool]) -> bool:
+        """Apply a test of the module's last operation to the first item, in the precision that gave its outputs."""
+        engine = self._engine
+        has_overflowed = 0 in outputs.overflowed
+        first = HostInputs.of(inputs).take([0])
+        arguments = engine.arguments(first, torch.float32 if has_overflowed else None)
 
-    def _label_scores(self, values: Any, inputs: Any) -> Probabilities:
-        if self._is_sigmoid is None:
-            if self._ends_with(torch_files.ends_with_softmax, inputs):
+        with torch.inference_mode(), engine.mode(), widened(engine.module) if has_overflowed else nullcontext():
+            return test(partial(batch_logits, engine.module, items=1), arguments)
+
+    def _label_scores(self, values: Any, ends_with: _EndsWith) -> Probabilities:
+        if self._is_sigmoid is None and not np.isnan(values).any():  # which says nothing about the module
+            if ends_with(torch_files.ends_with_softmax):
                 raise single_label_error(self._member, "a final softmax")
-            self._is_sigmoid = self._ends_with(torch_files.ends_with_sigmoid, inputs)
+            self._is_sigmoid = ends_with(torch_files.ends_with_sigmoid)
         return checked_scores(values, self._member) if self._is_sigmoid else sigmoid_scores(values, self._member)
 
-    def _of_one_output(self, values: Any, inputs: Any) -> Probabilities:
-        if self._is_sigmoid is None:
-            self._is_sigmoid = self._ends_with(torch_files.ends_with_sigmoid, inputs)
+    def _of_one_output(self, values: Any, ends_with: _EndsWith) -> Probabilities:
+        if self._is_sigmoid is None and not np.isnan(values).any():
+            self._is_sigmoid = ends_with(torch_files.ends_with_sigmoid)
         if self._is_sigmoid:
             return both_classes(values, self._where, "")
         return self._logits.of_one_output(values, self._where, "return the logit, or apply torch.sigmoid to it")
 
     def close(self) -> None:
         """Release the module and its memory."""
-        self._module = self._call = None
+        self._in_torch = self._exported = None
         if self._spare_threads > 1:
             torch.set_num_threads(1)
         if self._device == "cuda":
@@ -403,10 +464,7 @@ class TorchRunner(Runner):
         """On a GPU the most that torch has reserved; on a CPU the weights and buffers, without activations."""
         if self._device == "cuda":
             return torch_device.peak_gib()
-        if self._module is None:
-            return 0.0
-        tensors = [*self._module.parameters(), *self._module.buffers()]
-        return float(sum(t.numel() * t.element_size() for t in tensors)) / GIB
+        return 0.0 if self._in_torch is None else size_bytes(self._in_torch.module) / GIB
 
 
 def needs_integers(member: Member, base_dir: Path, x: Batch) -> bool:

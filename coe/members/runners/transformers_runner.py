@@ -16,6 +16,7 @@ import logging
 import time
 from collections.abc import Mapping, Sequence
 from contextlib import AbstractContextManager
+from dataclasses import replace
 from pathlib import Path
 from typing import Any
 
@@ -28,7 +29,7 @@ from coe.io.data.labels import listed
 from coe.io.data.records import as_dicts
 from coe.io.storage.proposed_keys import ModelKeys
 from coe.members.base import Batch, BatchReply, Runner
-from coe.members.devices.assignment import compute_threads, placed
+from coe.members.devices.assignment import compute_threads
 from coe.members.devices.fitness import RUNS, GpuFitness, graph_fitness
 from coe.members.hub.replies import PROBES
 from coe.members.hub.source import Source
@@ -37,13 +38,16 @@ from coe.members.preprocessing import Step
 from coe.members.runners.onnx_activation import read_nodes
 from coe.members.scores import not_a_score
 from coe.types import IntArray, Member, Pool, Probabilities
+from coe.types.shapes import GraphUse
 
 try:
     import torch
 
     from coe.members.devices import torch_device
+    from coe.members.engines.base import NAMES
+    from coe.members.engines.in_torch import TorchEngine
+    from coe.members.engines.target import target_of
     from coe.members.hub.checkpoint import reading
-    from coe.members.hub.engines import IN_ONNXRUNTIME, NAMES
     from coe.members.hub.language_model import LanguageModel
     from coe.members.hub.reply_check import check_replies
     from coe.members.hub.student_encoder import StudentEncoder
@@ -99,17 +103,11 @@ class TransformersRunner(Runner):
             if options.student_head:
                 kind = StudentEncoder
             with reading(self._source):
-                self._task = kind(self._source, self._pool, self._chosen_device())
+                target = target_of(self._source.member, self._source.variant)
+                self.variant = target.variant
+                self._is_torch_on_gpu = target.module_device == "cuda"
+                self._task = kind(self._source, self._pool, target)
         return self._task
-
-    def _chosen_device(self) -> str:
-        """The kind of device that calls are sized for. ONNX Runtime checks its own when it loads."""
-        self.variant = self._source.variant
-        if self.variant.engine in IN_ONNXRUNTIME:
-            return "cuda" if (device := placed()) is not None and device.gpu else "cpu"
-        kind = torch_device.chosen_device(self._source.member.name, self.variant.precision)
-        self._is_torch_on_gpu = kind == "cuda"
-        return kind
 
     def further_classes(self) -> tuple[str, ...]:
         """The model's classes that the pool lacks. Raises `InvalidInput` for all mistakes that show without the weights."""
@@ -131,7 +129,7 @@ class TransformersRunner(Runner):
         task = self._inspected()
         with reading(self._source):
             task.load()
-        task.network_s = self._busy_s = 0.0
+        task.engine.cpu_s = self._busy_s = 0.0
         self.in_order = () if task.classes.is_confirmed else task.classes.in_order
         self.is_by_name = task.classes.is_by_name
         self.compares_in_place = isinstance(task, LanguageModel) or self._source.graph is not None
@@ -146,27 +144,22 @@ class TransformersRunner(Runner):
         assert task is not None, "call load() first"
         started = time.process_time()
         items = self._items(batch)
+        inputs = task.encode(items)
         if isinstance(task, StudentEncoder):
-            inputs = task.encode(items)
-            reply = self._reply(task, inputs, task.scores_of_texts(items, inputs))
-        elif isinstance(task, Texts):
-            inputs = task.encode(items)
-            reply = self._reply(task, inputs, *task.classify_preprocessed(inputs))
+            reply = self._reply(task, inputs, task.classify_texts(items, inputs))
         else:
-            reply = BatchReply(task.by_class(task.scores(items)))
+            reply = self._reply(task, inputs, task.classify_preprocessed(inputs))
         self._busy_s += time.process_time() - started
         return reply
 
-    def _reply(
-        self, task: Task, inputs: Sequence[Any], scores: Probabilities, answers: IntArray | None = None
-    ) -> BatchReply:
-        probs = task.by_class(scores)
+    def _reply(self, task: Task, inputs: Sequence[Any], scored: BatchReply) -> BatchReply:
+        probs = task.by_class(scored.probs)
         truncated = [row for row, item in enumerate(inputs) if isinstance(item, Sequences) and item.is_truncated]
 
         # A `LengthGuard` has rejected such texts, unless the pool was made without a project.
         if self._source.options.long_texts != "truncate":
             probs[truncated] = 0
-        return BatchReply(probs, answers=answers, truncated=truncated)
+        return replace(scored, probs=probs, truncated=truncated)
 
     def preprocessing(self) -> tuple[Step, ...]:
         """Return the steps for image files, and for texts if their tokenization is pipelined. Arrays have none."""
@@ -184,7 +177,7 @@ class TransformersRunner(Runner):
         """Predict items that have passed through `preprocessing`."""
         assert self._task is not None, "call load() first"
         started = time.process_time()
-        reply = self._reply(self._task, inputs, *self._task.classify_preprocessed(inputs))
+        reply = self._reply(self._task, inputs, self._task.classify_preprocessed(inputs))
         self._busy_s += time.process_time() - started
         return reply
 
@@ -206,7 +199,9 @@ class TransformersRunner(Runner):
                 f"{found[row, output]:.4f} for '{task.classes.in_order[output]}' instead of {expected[row, output]:.4f}"
             )
             remedy = "call it from a custom function"
-            if self.variant.precision != "float32":
+            if self.variant.precision != self._source.variant.precision:
+                remedy = "add `precision: float32` to its entry"
+            elif self.variant.precision != "float32":
                 remedy = f"remove {self.variant.precision} from its `precision`"
             elif task.engine.name != "torch" and self._source.graph is None:
                 remedy = Remedy("add ", ModelKeys(engine="torch"), " to its entry")
@@ -233,7 +228,7 @@ class TransformersRunner(Runner):
     def time_shares(self) -> tuple[float, float]:
         """See `coe.members.base.Checked.time_shares`."""
         task = self._inspected()
-        network = min(1.0, task.network_s / self._busy_s) if self._busy_s else 1.0
+        network = min(1.0, task.engine.cpu_s / self._busy_s) if self._busy_s else 1.0
         return 1 - network, network * task.engine.speedup
 
     def work(self, batch: Batch) -> Work:
@@ -259,6 +254,19 @@ class TransformersRunner(Runner):
     def gpu_passes(self, batch: Batch, batch_sizes: Sequence[int]) -> Mapping[int, tuple[float, ...]] | None:
         """Describe the passes in which batches would run on a GPU."""
         return self._inspected().gpu_passes(self._items(batch), batch_sizes)
+
+    def graph_use(self, batch: Batch, batch_sizes: Sequence[int]) -> GraphUse | None:
+        """Rehearse a capture, and describe the padded passes."""
+        return self._inspected().graph_use(self._items(batch), batch_sizes)
+
+    def optimize(self, batch_size: int) -> str:
+        """Capture the graphs for batches up to a size."""
+        return self._inspected().optimize(batch_size) if self._is_torch_on_gpu else ""
+
+    def drop_graphs(self) -> bool:
+        """Free the graphs' memory."""
+        engine = self._inspected().engine
+        return isinstance(engine, TorchEngine) and engine.drop_graphs()
 
     def warm_up_lengths(self, batch_size: int) -> None:
         """Run the largest and the smallest passes of texts."""

@@ -82,7 +82,8 @@ def _features(model: Any, processor: Any, data: TrainingSet) -> NDArray[np.float
     from PIL import Image
 
     from coe.io.data.images import decoded
-    from coe.members.hub.engines import Network, in_torch
+    from coe.members.engines.base import Network
+    from coe.members.engines.in_torch import in_torch
     from coe.members.hub.image_processor import ImageProcessor
 
     engine = in_torch(Network(model, lambda model, inputs: model(**inputs).logits))

@@ -37,10 +37,10 @@ def suppress_warnings() -> Iterator[None]:
 
 def export_onnx(network: Any, inputs: Mapping[str, NDArray[Any]], graph: Path) -> None:
     """Write a network as an ONNX graph. Raises `UnsuitableModel` if it cannot be traced."""
-    from coe.members.hub import engines
+    from coe.members.engines.exported import export
 
     try:
-        engines.export(network, inputs, graph)
+        export(network, inputs, graph)
     except (RuntimeError, TypeError, ValueError) as error:
         raise UnsuitableModel(f"it cannot be exported to ONNX: {str(error).splitlines()[0][:200]}") from error
 
@@ -77,7 +77,7 @@ class Int8Images(Recipe):
             shutil.copyfile(resolved(reference.weights or "", data.folder), graph)  # the quantizer writes beside it
             return graph, _graph_inputs(data, items)
 
-        from coe.members.hub.engines import Network
+        from coe.members.engines.base import Network
 
         if reference.traits.loads_torch_module:
             from coe.members.runners.torch_calls import logits_of

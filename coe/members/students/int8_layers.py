@@ -9,7 +9,8 @@ from typing import Any
 import numpy as np
 import transformers
 
-from coe.members.hub.engines import are_equal, in_torch
+from coe.members.engines.base import are_equal
+from coe.members.engines.in_torch import in_torch
 from coe.members.runners.encoder_layers import LayerStack, layer_file
 from coe.members.students.bert_weights import BertWeights, read_bert_weights
 from coe.members.students.layer_graphs import Pooling, layer_graphs

@@ -36,8 +36,8 @@ class Int8Pairs(Recipe):
         import transformers
         from onnxruntime.quantization import quantize_dynamic  # type: ignore[import-untyped,unused-ignore]
 
+        from coe.members.engines.base import Network
         from coe.members.hub import checkpoint
-        from coe.members.hub.engines import Network
         from coe.members.students.int8_images import export_onnx, fetch_checkpoint, suppress_warnings
 
         source = fetch_checkpoint(data)

@@ -32,8 +32,8 @@ class _TransformerRecipe(EncoderRecipe):
         import torch
         import transformers
 
+        from coe.members.engines.base import Network
         from coe.members.hub import checkpoint
-        from coe.members.hub.engines import Network
         from coe.members.hub.source import Source
         from coe.members.runners.encoder_runner import save_tokenizer
 

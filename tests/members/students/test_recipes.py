@@ -158,7 +158,8 @@ def test_the_int8_student_of_a_torch_model_preprocesses_photos_like_it(tmp_path)
 def test_int8_is_calibrated_in_the_layout_that_the_graph_reads(tmp_path):
     import torch
 
-    from coe.members.hub.engines import Network, export
+    from coe.members.engines.base import Network
+    from coe.members.engines.exported import export
 
     torch.manual_seed(0)
     layers = torch.nn.Sequential(torch.nn.Conv2d(1, 4, 3), torch.nn.Flatten(), torch.nn.Linear(144, 3))

@@ -7,7 +7,7 @@ import torch
 import transformers
 
 from coe.members import embedding_store
-from coe.members.hub.engines import in_torch
+from coe.members.engines.in_torch import in_torch
 from coe.members.hub.student_encoder import mean_pooled
 from coe.members.runners.encoder_layers import LayerStack, unit_length
 from coe.members.runners.encoder_runner import Encoder

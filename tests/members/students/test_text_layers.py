@@ -121,7 +121,8 @@ def test_an_exit_threshold_admits_only_the_allowed_errors():
 def test_the_pooling_of_a_sentence_encoder_is_recognized_by_its_outputs(tmp_path, mode, normalizes):
     import torch
 
-    from coe.members.hub.engines import Network, in_torch
+    from coe.members.engines.base import Network
+    from coe.members.engines.in_torch import in_torch
 
     model, tokenizer = tiny_models.saved(tmp_path / "large", num_hidden_layers=2)
 
