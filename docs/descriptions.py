@@ -10,8 +10,8 @@ MODEL_KEYS = {
     "score": "For a model with one score, what `threshold` is compared with: the `raw` output, or its `sigmoid`. "
     "The [default](models/formats.md#scores-with-a-threshold) depends on the model.",
     "columns": "The table columns that the model reads, in order. Defaults to those named in its file, or all.",
-    "precision": "`float32` (default), `float16` or `bfloat16`, for torch and transformers. A list makes one "
-    "model of each.",
+    "precision": "`float32`, `float16` or `bfloat16`, for torch and transformers. By default, the planner "
+    "[chooses](planning/gpus.md#precision-and-engine) on GPUs. A list makes one model of each.",
     "engine": "For torch: `torch` (default), `compile`, `onnxruntime` or `tensorrt`. For ONNX: `onnxruntime` "
     "(default) or "
     "`tensorrt`. Transformers also have `openvino`, and default to `fastest`. A list makes one model of each.",

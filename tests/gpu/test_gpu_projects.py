@@ -2,14 +2,12 @@
 
 from __future__ import annotations
 
-import json
 from pathlib import Path
 from typing import Any
 
 import numpy as np
 import pytest
 import torch
-import yaml
 from torch.utils.flop_counter import FlopCounterMode
 
 import coe
@@ -140,13 +138,9 @@ def test_check_names_a_tensor_that_stays_on_the_cpu(tmp_path: Path) -> None:
     assert "slower on a GPU" not in str(project(tmp_path, SIGN).check())
 
 
-def test_float16_is_suggested_and_then_certified_against_float32(
-    tmp_path: Path, monkeypatch: pytest.MonkeyPatch
-) -> None:
+def test_each_listed_precision_is_a_model_of_its_own(tmp_path: Path, monkeypatch: pytest.MonkeyPatch) -> None:
     as_large_as_resnet(monkeypatch)
     net = {"torch": "gpu_nets:Fine"}
-    before = project(tmp_path, net, "2000/s").check()
-    assert "add `precision: [float32, float16]` to net" in " ".join(str(before).split())
     opened = project(tmp_path, net | {"precision": ["float32", "float16", "bfloat16"]}, "2000/s")
     table, plan = opened.predictions(), opened.plan()
     right = dict(zip(table.members, (table.answers == table.labels[:, None]).mean(axis=0), strict=True))
@@ -154,26 +148,7 @@ def test_float16_is_suggested_and_then_certified_against_float32(
     assert opened.profiles().find("net.bfloat16", "T4") is None
     assert plan.pool.members[0].precision == "float16"
     assert plan.cascade.certificate is not None
-    assert plan.cost.usd_per_hour_allocation < 0.6 * before.plan.cost.usd_per_hour_allocation
-
-    (tip,) = (note for note in before.notes if "In float16" in str(note))
-    headline_usd = coe.monthly(before.plan).usd
-    assert tip.saved_usd == pytest.approx(headline_usd - coe.monthly(plan).usd)
-    assert f"about {tip.saved_usd / headline_usd:.0%} less (a further ${tip.saved_usd:,.0f} a month" in str(tip)
-
-
-def test_float16_advice_names_a_reference_model_that_would_beat_the_cascade(tmp_path, monkeypatch):
-    as_large_as_resnet(monkeypatch)
-    project(tmp_path, SIGN, "2000/s")
-    settings = yaml.safe_load((tmp_path / "coe.yaml").read_text())
-    settings["models"] |= {"first": SIGN, "second": SIGN}
-    settings["cascade"] = [{"ask": ["first", "second"], "answer_if": "all agree"}, "net"]
-    settings["placement"] = dict.fromkeys(settings["models"], "T4")
-    (tmp_path / "coe.yaml").write_text(json.dumps(settings))
-
-    advice = " ".join(map(str, coe.open(tmp_path).check().notes))
-
-    assert "But net alone in float16 would cost only $" in advice
+    assert coe.monthly(plan).saved > 0.4
 
 
 def test_a_precision_that_loses_too_much_is_not_served(tmp_path: Path, monkeypatch: pytest.MonkeyPatch) -> None:
@@ -196,7 +171,7 @@ def test_imported_times_count_only_for_their_precision(tmp_path: Path) -> None:
     imported, _ = import_profiles("timm", [tmp_path / "timm.csv"], ProfileOptions(day="2021-03-01", p99_factor=1.1))
     files.write(tmp_path / "known.yaml", imported)
     with pytest.raises(InvalidInput, match="were measured in float16 with torch, but the model runs in float32"):
-        project(tmp_path, SIGN, timings="known.yaml").profiles()
+        project(tmp_path, SIGN | {"precision": "float32"}, timings="known.yaml").profiles()
     profiles = project(tmp_path, SIGN | {"precision": ["float32", "float16"]}, timings="known.yaml").profiles()
     assert [profiles.find(name, "T4").origin for name in ("net", "net.float16")] == ["estimated", "imported"]
 
@@ -228,7 +203,7 @@ def test_check_names_a_gpu_without_published_measurements(tmp_path):
         opened = project(tmp_path, SIGN, machines=[{"box": box}], placement={"net": gpu})
         return " ".join(map(str, opened.check().notes))
 
-    assert "no published measurement of the A5000 in float32" in notes("A5000")
+    assert "no published measurement of the A5000 in float16" in notes("A5000")
     assert "no published measurement" not in notes("A10G")
 
 

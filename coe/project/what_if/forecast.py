@@ -10,7 +10,8 @@ from collections.abc import Collection, Sequence
 from functools import cached_property
 
 from coe.cascade.accuracy_bounds import bound_all
-from coe.cascade.certify import certify_all
+from coe.cascade.certificates import is_certified_on
+from coe.cascade.certify import CERTIFICATION_SPLIT, certify_all
 from coe.cascade.rounding import NO_ROUNDING, Rounding
 from coe.cascade.stand_in_rows import with_stand_in_rows
 from coe.project.cache import result_key
@@ -57,6 +58,11 @@ class ForecastCascades(Cascades):
         self.is_forecast = not self._is_known(fronts[-1], looks, f"certified-{len(fronts) - 1}")
         return self._test_all(fronts, front, looks, "certified")
 
+    def _explicit_cascade_in(self, front_file: str) -> Cascade | None:
+        cascade = super()._explicit_cascade_in(front_file)
+        sample = self._predictions.table().split(CERTIFICATION_SPLIT)
+        return cascade if cascade is not None and is_certified_on(cascade, sample) else None  # not on stand-ins
+
     def _record_ladder(self, front: Front, rungs: Sequence[Cascade]) -> bool:
         self.is_forecast = self.is_forecast or self._is_new_ladder(front, rungs)
         return False
@@ -75,7 +81,12 @@ class ForecastCascades(Cascades):
         """Return whether a front has been tested. A test without any chance to pass is stored, but not recorded."""
         if self._recorded_attempt(front) is not None:
             return True
-        return self._project.cache.is_fresh(*result_key(name, (front, self._predictions.table(), looks, NO_ROUNDING)))
+
+        cache = self._project.cache
+        file, _ = result_key(name, ())
+        if not cache.recorded_inputs(file):  # so that no model runs in half precision for nothing
+            return False
+        return cache.is_fresh(*result_key(name, (front, self._predictions.table(), looks, self._rounding_of(front))))
 
     def _failure(self, front: Front, reference: Cascade) -> NotCertified:
         if not self.is_forecast:
