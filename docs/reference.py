@@ -48,7 +48,7 @@ SHARED_OPTIONS = ("--json", "--yes")
 """Options that are described once, above the commands."""
 LINKS = {"deferral rule": "accuracy/guarantee.md#deferral-rules", "recipes": "models/distillation.md#student-recipes"}
 """Term in a key's description -> the section that explains it."""
-DERIVED_KEYS = ("name", "runner", "model", "sha256", "label_outputs", "logged")
+DERIVED_KEYS = ("name", "runner", "model", "sha256", "gpu_precision", "label_outputs", "logged")
 KEYS_OF_ALL_KINDS = tuple(key for key in Member.model_fields if key not in DERIVED_KEYS)
 LATENCY_HISTOGRAM = ("`coe_request_latency_seconds`", "histogram", "–", "Time from a query's arrival to its answer.")
 EXIT_CODES = {

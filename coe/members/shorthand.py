@@ -155,6 +155,10 @@ def member_from(name: str, form: str | Mapping[str, Any], folder: Path) -> Membe
     if not isinstance(form.get("multi_label", True), bool):
         remedy = "name the labels and thresholds at the top level of coe.yaml: `multi_label: {toxic: 0.5}`"
         raise _invalid(f"{where}.multi_label", "must be true or false", repr(form["multi_label"]), remedy)
+    if "gpu_precision" in given:
+        rule = "is set by the planner, once it is certified"
+        remedy = "remove it, or write `precision`"
+        raise _invalid(f"{where}.gpu_precision", rule, str(given["gpu_precision"]), remedy)
     if "runner" in given:
         fields = given
     elif is_served(given):

@@ -127,6 +127,7 @@ def test_a_reference_with_too_few_rows_for_its_own_test_stays_as_it_is():
     assert alone.certificate.precisions is None
 
 
+@pytest.mark.slow
 def test_a_rounding_just_beyond_the_limit_is_rarely_certified(table, sample):
     front = coe.search(table.only(["large"]), {"large": 20}, "large", max_loss=0.02, claim="disagreement")
     rng = np.random.default_rng(0)
@@ -151,6 +152,7 @@ def test_the_bounds_for_a_budget_cover_rounding(front, table, sample):
     assert rounded.certificate.losses > plain.certificate.losses
 
 
+@pytest.mark.slow
 def test_the_thresholds_for_a_peak_cover_rounding(front, table, sample):
     rungs = ladder_cascades(front, table, 0.1)
     rounding = Rounding((wrong_on(sample, "small", slice(10)),))

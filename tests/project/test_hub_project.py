@@ -181,25 +181,16 @@ def test_the_baseline_is_priced_in_torch_and_gpus_from_counted_operations(tmp_pa
     assert 4 * token_flops < measured["m"].work.flops < 2 * 13 * token_flops
 
 
-def test_init_proposes_both_precisions_and_pipelined_tokenization(tmp_path: Path) -> None:
+def test_init_leaves_the_precision_open_and_proposes_pipelined_tokenization(tmp_path: Path) -> None:
     labelled(tmp_path)
     (tmp_path / "coe.yaml").write_text(proposal(tmp_path))
 
     proposed = Project(tmp_path)
 
     assert [(member.name, member.precision, member.tokenization) for member in proposed.stages.inputs.pool.members] == [
-        ("m", "float32", "pipelined"),
-        ("m.float16", "float16", "pipelined"),
+        ("m", None, "pipelined")
     ]
     assert (proposed.file.reference, proposed.file.trains_students) == ("m", True)
-
-
-def test_init_leaves_float16_out_for_a_model_that_was_trained_in_bfloat16(tmp_path: Path) -> None:
-    labelled(tmp_path)
-    model, _ = saved(tmp_path / "m")
-    model.bfloat16().save_pretrained(tmp_path / "m")
-
-    assert "float16" not in proposal(tmp_path)
 
 
 def test_only_pipelined_models_may_share_a_replica_and_their_predictions_stay(tmp_path: Path, monkeypatch) -> None:

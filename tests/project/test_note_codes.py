@@ -26,7 +26,7 @@ from tests.support import factories
 from tests.support.fleet_case import aws_plan
 
 ROOT = Path(__file__).parents[2]
-TIP = Note("float16", "Use float16.", saved_usd=12.5)
+TIP = Note("autoscaling", "Autoscale.", saved_usd=12.5)
 
 
 def codes(notes):
@@ -53,9 +53,9 @@ def test_every_code_is_in_use():
 
 
 def test_a_note_is_its_text_and_cannot_be_changed():
-    assert TIP == TIP.text == str(TIP) == "Use float16."
-    assert json.dumps([TIP]) == '["Use float16."]'
-    assert TIP.as_dict() == {"code": "float16", "severity": "tip", "text": "Use float16."}
+    assert TIP == TIP.text == str(TIP) == "Autoscale."
+    assert json.dumps([TIP]) == '["Autoscale."]'
+    assert TIP.as_dict() == {"code": "autoscaling", "severity": "tip", "text": "Autoscale."}
 
     with pytest.raises(dataclasses.FrozenInstanceError):
         TIP.code = "more_rows"
@@ -64,11 +64,11 @@ def test_a_note_is_its_text_and_cannot_be_changed():
 @pytest.mark.parametrize("protocol", range(pickle.HIGHEST_PROTOCOL + 1))
 def test_copies_keep_the_code_and_the_values(protocol):
     for copied in (pickle.loads(pickle.dumps(TIP, protocol)), copy.deepcopy(TIP)):
-        assert (copied.text, copied.code, copied.saved_usd) == ("Use float16.", "float16", 12.5)
+        assert (copied.text, copied.code, copied.saved_usd) == ("Autoscale.", "autoscaling", 12.5)
 
 
 def test_only_plain_texts_get_the_given_code():
-    assert codes(with_code("more_rows", ["Add rows.", "", TIP])) == ["more_rows", "float16"]
+    assert codes(with_code("more_rows", ["Add rows.", "", TIP])) == ["more_rows", "autoscaling"]
 
 
 @pytest.mark.parametrize(

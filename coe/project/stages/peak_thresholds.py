@@ -6,7 +6,7 @@ from collections.abc import Sequence
 from functools import partial
 
 from coe.cascade.borderline import Ladder, certify_ladder, ladder_cascades, with_written_rung
-from coe.cascade.rounding import Rounding
+from coe.cascade.rounding import NO_ROUNDING, Rounding
 from coe.project.cache import ProjectCache
 from coe.project.file import ProjectFile
 from coe.project.stages.stored_advice import have_built_in_rules
@@ -48,7 +48,7 @@ def stored_ladder(
     table: PredictionTable,
     peak_epsilon: float,
     looks: Looks,
-    rounding: Rounding,
+    rounding: Rounding = NO_ROUNDING,
 ) -> Ladder:
     """Return `certify_ladder`. Its result is stored, but its attempt is not recorded."""
     compute = partial(certify_ladder, front, rungs, table, peak_epsilon, looks, rounding)

@@ -250,3 +250,8 @@ def test_the_remedy_for_a_list_of_precisions_keeps_the_reference_model(tmp_path)
 
     with pytest.raises(InvalidInput, match="at most 5% from net`"):
         project(tmp_path, SIGN | {"precision": ["float32", "float16"]}, promise=promise).plan()
+
+
+def test_only_the_planner_may_set_the_precision_on_gpus(tmp_path):
+    with pytest.raises(InvalidInput, match="gpu_precision: is set by the planner"):
+        project(tmp_path, SIGN | {"gpu_precision": "float16"}).plan()
