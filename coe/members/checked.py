@@ -78,7 +78,8 @@ class Checked:
         self._takes_one_text = pool.is_text and len(columns) == 1
         self._threshold = threshold
         self._sets = sets
-        self._member = member
+        self.name = member
+        """The model's name."""
         self._pool = pool
         self.inner = runner if isinstance(runner, Runner) else _Plugin(runner)
         """The runner inside, whose outputs are neither checked nor subject to the member's `threshold`."""
@@ -155,15 +156,13 @@ class Checked:
         outputs = np.asarray(reply.probs)
         if self._sets is not None:
             if len(outputs) != items:
-                raise InvalidInput(
-                    Problem(model_location(self._member), f"must return {items} rows", str(len(outputs)))
-                )
+                raise InvalidInput(Problem(model_location(self.name), f"must return {items} rows", str(len(outputs))))
             return BatchReply(self._sets.encode(outputs), truncated=reply.truncated, overflowed=reply.overflowed)
 
         shape = (items, len(self._pool.classes))
         if not _are_exact_probabilities(outputs, shape):  # the usual case needs no further pass
             if (problem := _output_problem(outputs, shape, self.inner.only_answers)) is not None:
-                raise InvalidInput(Problem(model_location(self._member), *problem))
+                raise InvalidInput(Problem(model_location(self.name), *problem))
             outputs = _normalized(outputs)
 
         probs = outputs.astype(np.float32, copy=False)
@@ -183,7 +182,7 @@ class Checked:
             if answers.min() >= 0 and answers.max() < probs.shape[1]:
                 return answers.astype(np.int64, copy=False)
         rule = f"must answer each item with a class index in 0..{probs.shape[1] - 1}"
-        raise InvalidInput(Problem(model_location(self._member), rule, str(answers)[:80]))
+        raise InvalidInput(Problem(model_location(self.name), rule, str(answers)[:80]))
 
     def _ask_intact(self, batch: Batch) -> BatchReply:
         """Abstain on images that cannot be decoded. A client's file must not count as a failure of the model."""

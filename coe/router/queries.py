@@ -135,6 +135,8 @@ class MemberReply(NamedTuple):
     """Whether the replica only imitates its device, so that `busy_s` says nothing about that."""
     full_batch: TimedBatch | None = None
     """The replica's time for a full batch, if it has measured that."""
+    overflowed: Mapping[str, int] | None = None
+    """By model, the number of items that overflowed in 16 bits, and were computed again in float32."""
 
 
 Call = Callable[[Placement, Batch], Awaitable[MemberReply]]
@@ -382,9 +384,16 @@ class CostTracker:
     Args:
         usd_per_busy_s: The price of one replica, by deployment.
         truncated: Receives the number of texts that exceeded a token limit, by model.
+        overflowed: Receives the number of items that were computed again in float32, by model.
     """
 
-    def __init__(self, usd_per_busy_s: Mapping[str, float], truncated: Counter[str] | None = None) -> None:
+    def __init__(
+        self,
+        usd_per_busy_s: Mapping[str, float],
+        truncated: Counter[str] | None = None,
+        overflowed: Counter[str] | None = None,
+    ) -> None:
+        self._overflowed = Counter() if overflowed is None else overflowed
         self._truncated = Counter() if truncated is None else truncated
         self._usd_per_busy_s = usd_per_busy_s
 
@@ -424,6 +433,8 @@ class CostTracker:
         for row in () if reply is None else reply.truncated:
             queries[row].spent.is_truncated = True
             self._truncated[placement.member] += 1
+        if reply is not None and reply.overflowed:
+            self._overflowed.update(reply.overflowed)
 
         for row, query in enumerate(queries):
             spent = query.spent

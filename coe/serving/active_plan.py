@@ -313,7 +313,7 @@ class ActivePlan:
             on_test_queries=self._recorder.count_test_reach,
             on_first_decision=None if self._decisions is None else self._decisions.add,
             listener=tracing,
-            costs=CostTracker(prices, TRUNCATED_TEXTS),
+            costs=CostTracker(prices, TRUNCATED_TEXTS, self.totals.overflowed),
             free_deployments=free_deployments,
             demand=self.demand,
             cold_tiers=None if scaling is None else ColdTiers(plan, scaling, models.has_replica, models.request_start),

@@ -106,7 +106,10 @@ class BatchExecutor:
 
     def _untimed_reply(self, runner: Checked, batch: Batch) -> MemberReply:
         outputs = self.predict(runner, batch)
-        return MemberReply(outputs.probs, busy_s=0.0, answers=outputs.answers, truncated=outputs.truncated)
+        overflowed = {runner.name: len(outputs.overflowed)} if outputs.overflowed else None
+        return MemberReply(
+            outputs.probs, busy_s=0.0, answers=outputs.answers, truncated=outputs.truncated, overflowed=overflowed
+        )
 
     def _attempt(self, runner: Checked, batch: Batch, *, is_preprocessed: bool) -> BatchReply:
         try:

@@ -6,6 +6,7 @@ They are sums, so their size does not grow with the number of queries.
 from __future__ import annotations
 
 import asyncio
+from collections import Counter
 from collections.abc import Awaitable, Callable, Collection, Iterator, Mapping, Sequence
 from typing import NamedTuple
 
@@ -20,7 +21,14 @@ from coe.ledger.report.sums.audits import Audited, AuditSums
 from coe.ledger.report.sums.running_totals import RunningTotals
 from coe.ledger.report.sums.shift import ShiftMonitor
 from coe.ledger.report.types import Report
-from coe.serving.http.metrics import exposition, fleet_exposition, ledger_exposition, ledger_notes, process_exposition
+from coe.serving.http.metrics import (
+    exposition,
+    fleet_exposition,
+    ledger_exposition,
+    ledger_notes,
+    overflow_exposition,
+    process_exposition,
+)
 from coe.serving.node_startups import NodeStartups
 from coe.serving.open_requests import OpenRequests
 from coe.serving.pending_alerts import PendingAlerts
@@ -58,6 +66,7 @@ class RouterState(NamedTuple):
     raised: Mapping[str, str]
     notes: Sequence[str]
     overdue: Overdue = Overdue()
+    overflowed: Mapping[str, int] | None = None
 
 
 Told = tuple[TotalsUpdate, RouterState] | None
@@ -94,6 +103,8 @@ class LiveTotals:
         self.startups = NodeStartups(plan, None)
         self.ceiling_alerts: Sequence[str] = ()
         """The alerts on models that need more replicas than their maximum."""
+        self.overflowed: Counter[str] = Counter()
+        """By model, this router's items that overflowed in 16 bits under this plan."""
         self.samples_inputs = False
         """Whether the service keeps a sample of its inputs, on which the drift alert's advice depends."""
         self.input_sample_alerts: Callable[[], Sequence[str]] = tuple
@@ -179,6 +190,7 @@ class LiveTotals:
     def metrics(self, tasks: int = 0, calls: Mapping[str, int] | None = None) -> bytes:
         """The metrics for Prometheus. tasks: number on the event loop.   calls: member calls so far by transport."""
         own = process_exposition(tasks, self._router, calls)
+        own += overflow_exposition(self.overflowed, self._router)
         own += fleet_exposition(self.running, self.pending.overdue, self._router, self.startups.observed())
 
         view = self.own_view(has_charts=False)
@@ -188,7 +200,9 @@ class LiveTotals:
 
     def _state(self) -> RouterState:
         overdue = self.open_requests.older_than(overdue_after_s(self.running.plan))
-        return RouterState(self._waiting(), self._raised(), ledger_notes(self._ledger()), overdue)
+        return RouterState(
+            self._waiting(), self._raised(), ledger_notes(self._ledger()), overdue, dict(self.overflowed)
+        )
 
     def _of_all(self) -> tuple[RunningTotals, list[RouterState]]:
         """The totals of the service, and the states of the routers that answer."""
@@ -232,6 +246,7 @@ class LiveTotals:
         on_storage = (*_notes(states), *self.drift_state_alerts(), *self.input_sample_alerts())
         alerts = [
             *self.self_check_alerts(),
+            *_overflow_alerts(running.plan, states),
             *(Alert(kind="pending_replicas", subject=entry.deployment, text=entry.alert) for entry in overdue),
             *(Alert(kind="ceiling", text=text) for text in self.ceiling_alerts),
             *view.alerts,
@@ -239,6 +254,22 @@ class LiveTotals:
         ]
         view = view.model_copy(update={"routers_covered": len(states), "startups": self.startups.observed()})
         return view.with_alerts(alerts)
+
+
+def _overflow_alerts(plan: Plan, states: Sequence[RouterState]) -> Iterator[Alert]:
+    counts = sum((Counter(state.overflowed) for state in states), Counter[str]())
+    for name, count in sorted(counts.items()):
+        member = plan.pool.member(name)
+        precision = member.gpu_precision if member.computes_in == "float32" else member.computes_in
+        remedy = "`precision: float32`"
+        if precision == "float16":
+            remedy = f"`precision: bfloat16` or {remedy}"
+
+        text = (
+            f"{name} overflowed in {precision} on {count:,} of its items. Such items are computed again in float32, "
+            f"which is slower than planned. If they are frequent, add {remedy} to its entry, and deploy again."
+        )
+        yield Alert(kind="overflow", subject=name, text=text)
 
 
 def _notes(states: Sequence[RouterState]) -> list[str]:

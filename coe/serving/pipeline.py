@@ -117,11 +117,12 @@ class Pipeline:
         model_s = []
         errors: dict[str, str] = {}
         truncated: set[int] = set()
+        overflowed: dict[str, int] = {}
 
         for number, worker in enumerate(self._workers):
             model_start_s = time.perf_counter()
             try:
-                truncated |= _write_votes(
+                cut_rows, n_overflowed = _write_votes(
                     worker, batch, inputs_by_model[number], probs[number], answers[number], self._watchdog
                 )
             except BaseException as error:  # including a call of sys.exit()
@@ -129,6 +130,9 @@ class Pipeline:
                 if isinstance(error, DeviceLost) or len(errors) == len(self._workers):
                     raise
                 log.warning("%s failed on a batch", worker.name, exc_info=error)
+            else:
+                truncated |= cut_rows
+                overflowed |= {worker.name: n_overflowed} if n_overflowed else {}
             model_s.append(time.perf_counter() - model_start_s)
 
         total_s = time.perf_counter() - start_s
@@ -139,6 +143,7 @@ class Pipeline:
             model_shares=[seconds / total_s for seconds in model_s],
             model_errors=errors,
             truncated=sorted(truncated),
+            overflowed=overflowed or None,
         )
 
 
@@ -184,11 +189,11 @@ def _preprocessor(chains: Sequence[Sequence[Step]], threads: int) -> Callable[[B
 
 def _write_votes(
     worker: ModelWorker, batch: Batch, inputs: Sequence[Any], probs: np.ndarray, answers: np.ndarray, watchdog: Watchdog
-) -> set[int]:
+) -> tuple[set[int], int]:
     """Run one model on the items whose preprocessing succeeded, and write its outputs to `probs` and `answers`.
 
     Returns:
-        The rows that exceeded its token limit.
+        The rows that exceeded its token limit, and the number of those that overflowed.
     """
     usable = [row for row, item in enumerate(inputs) if not isinstance(item, Exception)]
     damaged = [row for row, item in enumerate(inputs) if isinstance(item, BadPicture)]
@@ -196,6 +201,7 @@ def _write_votes(
         raise inputs[0]
 
     truncated = set()
+    n_overflowed = 0
     if usable:
         if worker.model.steps:
             batch = np.fromiter((inputs[row] for row in usable), dtype=object)
@@ -203,7 +209,8 @@ def _write_votes(
         probs[usable] = reply.probs
         answers[usable] = reply.probs.argmax(axis=1) if reply.answers is None else reply.answers
         truncated = {usable[row] for row in reply.truncated}
+        n_overflowed = len(reply.overflowed)
 
     # The model abstains, because a client's file must not count as its failure.
     probs[damaged] = 0.0
-    return truncated
+    return truncated, n_overflowed

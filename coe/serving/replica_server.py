@@ -466,6 +466,8 @@ class RouterSocket:
                 head["answers"] = list(map(int, outcome.answers))
             if outcome.truncated:
                 head["truncated"] = outcome.truncated
+            if outcome.overflowed:
+                head["overflowed"] = outcome.overflowed
             if outcome.is_simulated:
                 head["simulated"] = True
             if outcome.full_batch is not None:

@@ -495,6 +495,7 @@ class ReplicaConnection:
                 truncated=head.get("truncated", ()),
                 is_simulated=head.get("simulated", False),
                 full_batch=TimedBatch(*head["full_batch"]) if "full_batch" in head else None,
+                overflowed=head.get("overflowed"),
             )
             reply.set_result(member_reply)
 

@@ -71,6 +71,9 @@ METRICS = {
         *OF_CALLS,
     ),
     "coe_truncated_texts_total": counter("Texts that a model read only in part, because of its token limit.", "member"),
+    "coe_overflowed_items_total": counter(
+        "Items that overflowed in 16 bits, and were computed again in float32.", "member"
+    ),
     "coe_rejected_texts_total": counter(
         "Texts that `long_texts` rejected, by the model whose limit they exceed.", "member"
     ),
@@ -336,6 +339,11 @@ def process_exposition(tasks: int, router: str, calls: Mapping[str, int] | None 
     elsewhere memory and files are unknown.
     """
     return as_text(families(METRICS, _process(tasks, calls or {}, proc), router=router))
+
+
+def overflow_exposition(overflowed: Mapping[str, int], router: str) -> bytes:
+    """Return the metric of the items that overflowed, from their number by model."""
+    return as_text(families(METRICS, [("coe_overflowed_items_total", overflowed)], router=router))
 
 
 def _process(tasks: int, calls: Mapping[str, int], proc: Path) -> Readings:

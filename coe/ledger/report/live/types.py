@@ -26,6 +26,7 @@ AlertKind = Literal[
     "ledger",
     "load",
     "overdue",
+    "overflow",
     "pending_replicas",
     "routers",
     "self_check",
