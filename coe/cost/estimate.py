@@ -29,6 +29,7 @@ from coe.cost.machines import laptop
 from coe.types import BatchTiming, Offer, Profile
 from coe.types.base import ExtendedModel
 from coe.types.provenance import GIVEN_MACHINE as GIVEN_MACHINE
+from coe.types.shapes import Buckets, GraphUse, Shape
 from coe.types.sizes import WorkBySize
 from coe.types.variants import Engine, HalfPrecision, Precision, Variant
 
@@ -127,6 +128,8 @@ class CoreTimes(ExtendedModel):
     """Whether the model never ran. `seconds` is then a rough guess, and only GPUs get a profile."""
     gpu_precision: HalfPrecision | None = None
     """See `Member.gpu_precision`. All other fields describe the model in `precision`."""
+    graphs: GraphUse | None = None
+    """The model's use of CUDA graphs. None if it was not tested, or does not run in torch."""
 
     added: ClassVar[tuple[str, ...]] = (
         *("host_share", "network_share", "wait_s", "slowest"),
@@ -138,6 +141,7 @@ class CoreTimes(ExtendedModel):
         "imports_torch",
         "is_counted_only",
         "gpu_precision",
+        "graphs",
     )
 
     @property
@@ -153,27 +157,64 @@ class CoreTimes(ExtendedModel):
         half = Variant(self.gpu_precision, self.engine)
         return half if gpu_time.supports(gpu, half) else self.variant
 
+    @property
+    def buckets(self) -> Buckets | None:
+        """The shapes that are replayed from CUDA graphs. None if every pass runs eagerly."""
+        return None if self.graphs is None else self.graphs.buckets
+
     def on(self, gpu: accelerators.Accelerator | None) -> CoreTimes:
-        """Return the times with the `precision` and the weights' memory that the model has on a GPU."""
-        precision = self.variant_on(gpu).precision
-        if precision == self.precision:
+        """Return the times with the `precision`, the weights' memory and the buckets that the model has on a GPU."""
+        if gpu is None:
             return self
 
-        memory_gib = self.memory_gib * gpu_time.BYTES[precision] / gpu_time.BYTES[self.precision]
-        return self.model_copy(update={"precision": precision, "memory_gib": memory_gib, "gpu_precision": None})
+        variant = self.variant_on(gpu)
+        changes = {
+            "precision": variant.precision,
+            "memory_gib": self.memory_gib * gpu_time.BYTES[variant.precision] / gpu_time.BYTES[self.precision],
+            "gpu_precision": None,
+        }
+        return self.model_copy(update={**changes, "graphs": self._graphs_on(gpu, variant)})
+
+    def _graphs_on(self, gpu: accelerators.Accelerator, variant: Variant) -> GraphUse | None:
+        graphs = self.graphs
+        if graphs is None or graphs.buckets is None or self.work is None:
+            return graphs
+
+        sizes = {shape.size for shape in graphs.buckets.shapes()}
+        kept = [size for size in sizes if gpu_time.replay_s(self.work, gpu, variant, size / graphs.item_size)]
+        return graphs.model_copy(update={"buckets": graphs.buckets.up_to(size=max(kept)) if kept else None})
 
     def as_run_today(self) -> CoreTimes:
-        """Return the times of the model as the user's own code runs it on a GPU."""
-        return self.model_copy(update={"gpu_precision": None})
+        """Return the times of the model as the user's own code runs it on a GPU: in `precision`, and eagerly."""
+        return self.model_copy(update={"gpu_precision": None, "graphs": None if self.buckets else self.graphs})
 
     def passes_of(self, batch_size: int) -> tuple[float, ...]:
         """Return the passes of a batch on a GPU. See `gpu_passes`."""
         return (self.gpu_passes or {}).get(batch_size, (batch_size,))
 
     def gpu_memory_gib(self, batch_size: int) -> float:
-        """Return the GPU memory for the weights and for a batch's counted activations."""
-        largest_pass = max(self.passes_of(batch_size))
-        return self.memory_gib + (self.work.activations_gib(largest_pass, self.precision) if self.work else 0.0)
+        """Return the GPU memory for the weights, for a batch's counted activations, and for the CUDA graphs."""
+        work = self.work
+        if work is None:
+            return self.memory_gib
+
+        eager_items = max(self.passes_of(batch_size))
+        shapes = self._captured_shapes(batch_size)
+        if self.graphs is None or not shapes:
+            return self.memory_gib + work.activations_gib(eager_items, self.precision)
+
+        # The graphs have a pool of their own, and the largest also runs eagerly, for comparison.
+        graph_items = shapes[-1].size / self.graphs.item_size
+        activations_gib = work.activations_gib(graph_items + max(graph_items, eager_items), self.precision)
+        driver_gib = len(shapes) * work.calls * gpu_time.GRAPH_KERNEL_BYTES / gpu_time.GIB
+        return self.memory_gib + activations_gib + driver_gib
+
+    def _captured_shapes(self, batch_size: int) -> list[Shape]:
+        if self.graphs is None or self.graphs.buckets is None:
+            return []
+
+        rows = sum(shape.rows for shape in self.graphs.passes_of(batch_size))
+        return self.graphs.buckets.up_to(rows=rows).shapes()
 
     def total_s(self, batch_size: int) -> float:
         """Mean seconds of a batch of a timed size on one core, with its waiting."""
@@ -264,6 +305,7 @@ def _from_work(times: CoreTimes, offer: Offer, gpu: accelerators.Accelerator, da
 
     unknown = ", ".join(times.work.unknown_operators if times.work else ())
     exception = f" (except {unknown}, scaled from a CPU)" if unknown else ""
+    graphs = ", with CUDA graphs" if times.buckets else ""
     error_factor = SCALED_ERROR if unknown else COUNTED_ERROR
 
     timings = []
@@ -283,7 +325,7 @@ def _from_work(times: CoreTimes, offer: Offer, gpu: accelerators.Accelerator, da
         hop_p99_s=HOP_S,
         origin="estimated",
         error_factor=error_factor,
-        source=f"counted operations in {times.variant}{exception}, and {_basis_of_rate(gpu, times.precision)}",
+        source=f"counted operations in {times.variant}{exception}{graphs}, and {_basis_of_rate(gpu, times.precision)}",
         date=date,
         code=times.code,
         decodes_in_threads=times.decodes_in_threads,
@@ -300,14 +342,16 @@ def _basis_of_rate(gpu: accelerators.Accelerator, precision: Precision) -> str:
 def _device_times_s(times: CoreTimes, gpu: accelerators.Accelerator) -> dict[int, float]:
     """Return the GPU's time for the batch sizes worth planning; empty if the operations or the rates are unknown.
 
-    The time is flat while kernel launches limit it, and then linear. Sizes are added if a line would miss that bend.
+    The time is flat while kernel launches limit it, and then linear. Sizes are added if a line would miss that bend,
+    or the step to a larger bucket.
     """
     work = times.work
     if work is None or gpu_time.batch_s(work, gpu, times.variant, 1) is None:
         return {}
 
     def batch_s(size: int) -> float:
-        return sum(gpu_time.batch_s(work, gpu, times.variant, items) or 0.0 for items in times.passes_of(size))
+        eager_s = sum(gpu_time.batch_s(work, gpu, times.variant, items) or 0.0 for items in times.passes_of(size))
+        return min(eager_s, _with_graphs_s(times, gpu, size))
 
     fitting = [size for size in LARGE_BATCH_SIZES if times.gpu_memory_gib(size) <= gpu.memory_gib]
     item_s = {size: batch_s(size) / size for size in (GPU_BATCH_SIZES[-1], *fitting)}
@@ -316,9 +360,24 @@ def _device_times_s(times: CoreTimes, gpu: accelerators.Accelerator) -> dict[int
     seconds = {size: batch_s(size) for size in (*GPU_BATCH_SIZES, *fitting) if size <= largest}
     for size in _FINER_BATCH_SIZES:
         known = sorted(seconds)
-        if np.interp(size, known, [seconds[n] for n in known]) > _INTERPOLATION_ERROR * batch_s(size):
+        ratio = np.interp(size, known, [seconds[n] for n in known]) / batch_s(size)
+        if ratio > _INTERPOLATION_ERROR or (times.buckets and ratio < 1 / _INTERPOLATION_ERROR):
             seconds[size] = batch_s(size)
     return seconds
+
+
+def _with_graphs_s(times: CoreTimes, gpu: accelerators.Accelerator, batch_size: int) -> float:
+    """Return the time of a batch whose passes are padded to their buckets; infinite for a model without any."""
+    graphs = times.graphs
+    if graphs is None or graphs.buckets is None or times.work is None:
+        return math.inf
+
+    total_s = 0.0
+    for shape in graphs.passes_of(batch_size):
+        bucket = graphs.buckets.shape_for(*shape)
+        pass_s = gpu_time.batch_s if bucket is None else gpu_time.replay_s
+        total_s += pass_s(times.work, gpu, times.variant, (bucket or shape).size / graphs.item_size) or math.inf
+    return total_s
 
 
 def _gain(times: CoreTimes, gpu: accelerators.Accelerator) -> float:

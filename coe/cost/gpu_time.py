@@ -3,8 +3,8 @@
     seconds(n) = max(calls * launch_s, n * flops / rate + (weights + n * activations) / bandwidth) + steps * step_s
 
 Kernels are launched while earlier ones run, so a batch takes the longer of the two. The steps of a recurrent
-layer wait for each other. Only the work of unknown operators depends on the speed of the machine that counted.
-`coe.cost.gpu_rates` has the constants and their sources.
+layer wait for each other. A CUDA graph has one launch, and a short gap before each kernel instead. Only the work of
+unknown operators depends on the speed of the machine that counted. `coe.cost.gpu_rates` has the constants and their sources.
 """
 
 from __future__ import annotations
@@ -30,6 +30,10 @@ CORE_FLOPS_PER_S = 5e10
 """The rate of a CPU core in matrix products (assumed)."""
 CALL_S = 0.0003
 """The fixed time of copying a batch to the device and its result back (assumed)."""
+GRAPH_KERNEL_S = 4e-6
+"""The time that each kernel adds to the replay of a CUDA graph."""
+GRAPH_KERNEL_BYTES = 16 * 2**10
+"""The GPU memory that each kernel of a CUDA graph takes in the driver."""
 WORKSPACE = 1.5
 """Reserved memory as a multiple of the live activations: the allocator's blocks, and cuDNN's workspace (assumed)."""
 
@@ -71,20 +75,43 @@ def supports(gpu: Accelerator, variant: Variant) -> bool:
 
 def batch_s(work: Work, gpu: Accelerator, variant: Variant, items: float, rates: GpuRates = RATES) -> float | None:
     """Return the seconds for a batch that has the GPU to itself, or None if the GPU's rates are unknown."""
+    kernels_s = _kernels_s(work, gpu, variant, items, rates)
+    if kernels_s is None:
+        return None
+    return CALL_S + max(_launches_s(work, variant, rates), kernels_s) + work.recurrent_steps * RECURRENT_STEP_S
+
+
+def replay_s(work: Work, gpu: Accelerator, variant: Variant, items: float) -> float | None:
+    """Return the seconds for a padded batch in a CUDA graph. None if a replica keeps no graph of that size.
+
+    It keeps those that take less time than the launches of an eager pass.
+    """
+    kernels_s = _kernels_s(work, gpu, variant, items, RATES)
+    if kernels_s is None:
+        return None
+
+    device_s = kernels_s + work.calls * RATES.unfused[variant.engine] * GRAPH_KERNEL_S
+    if device_s > _launches_s(work, variant, RATES):
+        return None
+    return CALL_S + device_s + work.recurrent_steps * RECURRENT_STEP_S
+
+
+def _launches_s(work: Work, variant: Variant, rates: GpuRates) -> float:
+    launch_s = rates.launch_s if variant.engine in ("torch", "compile") else GRAPH_LAUNCH_S
+    return work.calls * rates.unfused[variant.engine] * launch_s
+
+
+def _kernels_s(work: Work, gpu: Accelerator, variant: Variant, items: float, rates: GpuRates) -> float | None:
     float32_rate = rates.flops_per_s(gpu, "float32")
     rate = rates.flops_per_s(gpu, variant.precision)
     bandwidth = gpu.bandwidth_bytes_per_s
     if not (float32_rate and rate and bandwidth):
         return None
 
-    unfused = rates.unfused[variant.engine]
-    moved_bytes = BYTES[variant.precision] * (work.weights + items * work.activations * unfused)
-    kernels_s = (
+    moved_bytes = BYTES[variant.precision] * (work.weights + items * work.activations * rates.unfused[variant.engine])
+    return (
         items * work.flops / rate
         + items * work.depthwise_flops / (rates.depthwise_share * float32_rate)
         + items * work.unknown_flops / float32_rate
         + moved_bytes / (rates.bandwidth_share * bandwidth)
     )
-
-    launch_s = rates.launch_s if variant.engine in ("torch", "compile") else GRAPH_LAUNCH_S
-    return CALL_S + max(work.calls * unfused * launch_s, kernels_s) + work.recurrent_steps * RECURRENT_STEP_S

@@ -3,7 +3,7 @@
 from __future__ import annotations
 
 from bisect import bisect_left
-from typing import NamedTuple
+from typing import Literal, NamedTuple
 
 from pydantic import Field
 
@@ -87,13 +87,20 @@ class GraphUse(FrozenModel):
         buckets: The shapes that it can capture. None if it runs eagerly.
         obstacle: The reason why it runs eagerly, as a clause.
         item_size: The size of a mean item, in the unit of `Shape.size`.
-        passes: By batch size, the size of each pass of a typical batch, with the padding of its bucket.
+        passes: By batch size, the passes of a typical batch before they are padded to their buckets. A size without an
+            entry takes one pass.
     """
 
+    kind: Literal["graph_use"] = "graph_use"
+    version: Literal[1] = 1
     buckets: Buckets | None = None
     obstacle: str = ""
     item_size: float = 1.0
-    passes: dict[int, tuple[int, ...]] = Field(default_factory=dict)
+    passes: dict[int, tuple[Shape, ...]] = Field(default_factory=dict)
+
+    def passes_of(self, batch_size: int) -> tuple[Shape, ...]:
+        """Return the passes of a typical batch."""
+        return self.passes.get(batch_size, (Shape(batch_size, round(self.item_size)),))
 
 
 def _capped(steps: tuple[int, ...], limit: int) -> tuple[int, ...]:

@@ -53,7 +53,7 @@ def graphs_of(runner):
 def test_every_batch_size_is_answered_as_on_a_cpu(name, module, tmp_path, request):
     pool = network_pool(name, module)
     reference = on_cpu(pool, tmp_path)
-    assert reference.inner.graph_use(X, [5]).passes == {5: (8,)}
+    assert reference.inner.graph_use(X, [5]).buckets.shape_for(5).rows == 8
     expected = reference.predict(X)
 
     runner, alerts = replica(pool, tmp_path, request)
@@ -170,7 +170,7 @@ def test_texts_with_and_without_padding_are_answered_as_alone(kind, tmp_path, re
     calls = []
     runner.inner._task.engine.module.register_forward_hook(lambda *_: calls.append(1))
 
-    assert (use.obstacle, use.buckets.tokens, use.passes[1]) == ("", (16, 32), (16,))
+    assert (use.obstacle, use.buckets.tokens, sum(shape.rows for shape in use.passes[16])) == ("", (16, 32), 16)
     assert (len(graphs_of(runner)), alerts) == (10, [])
     for rows in ([20], [21], [22], [20, 20], [0, 22, 1], list(range(7, 23))):
         assert runner.predict(batch[rows]) == pytest.approx(expected[rows], abs=1e-4)
@@ -190,7 +190,7 @@ def test_a_model_that_padding_changes_runs_eagerly(tmp_path, request):
     assert runner.predict(batch) == pytest.approx(expected, abs=1e-4)
 
 
-@pytest.mark.parametrize(("runner_name", "passes"), [("transformers", (64, 8)), ("torch", (128,))])
+@pytest.mark.parametrize(("runner_name", "passes"), [("transformers", [64, 8]), ("torch", [128])])
 def test_images_are_normalized_inside_the_graph(runner_name, passes, tmp_path, request):
     member = network_pool("images", image={"resize": 8, "crop": 8, "mean": [0.5] * 3, "std": [0.2] * 3}).members[0]
     classes = ("no", "yes")
@@ -202,7 +202,8 @@ def test_images_are_normalized_inside_the_graph(runner_name, passes, tmp_path, r
     pool = Pool(classes=classes, input_shape=(1,), input_dtype="picture", members=(member,))
     batch = np.array([[images.made_up(number)] for number in range(3)], dtype=object)
     reference = on_cpu(pool, tmp_path)
-    assert reference.inner.graph_use(batch, [3, 70]).passes == {3: (4,), 70: passes}
+    use = reference.inner.graph_use(batch, [70])
+    assert [use.buckets.shape_for(*shape).rows for shape in use.passes_of(70)] == passes
     expected = reference.predict(batch)
 
     runner, alerts = replica(pool, tmp_path, request)

@@ -98,6 +98,7 @@ LAZY_KINDS = {
     "timings": "coe.cost.estimate:CoreTimes",
     "threads": "coe.members.profiling.threads:ThreadSpeedups",
     "gpu_fitness": "coe.members.devices.fitness:GpuFitness",
+    "graph_use": "coe.types.shapes:GraphUse",
     "token_counts": "coe.project.stages.item_sizes:TokenCounts",
     "report": "coe.ledger.report.types:Report",
     "live": "coe.ledger.report.live.types:LiveView",

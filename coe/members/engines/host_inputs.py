@@ -81,7 +81,7 @@ def _host_tensor(leaf: Any, *, is_pinned: bool) -> Any:
 
     # torch cannot wrap an array that is read-only or reversed.
     if isinstance(leaf, np.ndarray):
-        leaf = torch.from_numpy(np.require(leaf, requirements="CW"))
+        leaf = torch.from_numpy(np.require(leaf, requirements=["C", "W"]))
     return leaf.pin_memory() if is_pinned and leaf.device.type == "cpu" else leaf
 
 

@@ -430,8 +430,7 @@ class Pictures(Task):
 
     def _graph_passes(self, buckets: Buckets, items: Sequence[Any], batch_sizes: Sequence[int]) -> GraphUse:
         del items
-        shapes = {size: map(buckets.shape_for, _picture_passes(size)) for size in batch_sizes}
-        passes = {size: tuple(shape.size for shape in own if shape) for size, own in shapes.items()}
+        passes = {size: tuple(map(Shape, _picture_passes(size))) for size in batch_sizes}
         return GraphUse(buckets=buckets, passes=passes)
 
     def compare(self, items: Sequence[Any]) -> tuple[Probabilities, Probabilities]:

@@ -295,14 +295,13 @@ class Texts(Task):
         sample = self._sequence_lengths(items)
         costs = PassCosts(replay=REPLAY_SHARE * self._gpu_call_tokens, launches=buckets.max_size)
 
-        def sizes(batch_size: int) -> Iterator[int]:
+        def shapes(batch_size: int) -> tuple[Shape, ...]:
             lengths = typical_lengths(sample, batch_size)
-            for rows in bucket_groups(lengths, buckets, costs, self._max_pass_tokens["cuda"]):
-                shape = Shape(len(rows), int(lengths[rows].max()))
-                yield (buckets.shape_for(*shape) or shape).size
+            passes = bucket_groups(lengths, buckets, costs, self._max_pass_tokens["cuda"])
+            return tuple(Shape(len(rows), int(lengths[rows].max())) for rows in passes)
 
         item_size = float(sample.sum() / len(sample))
-        return GraphUse(buckets=buckets, item_size=item_size, passes={size: tuple(sizes(size)) for size in batch_sizes})
+        return GraphUse(buckets=buckets, item_size=item_size, passes={size: shapes(size) for size in batch_sizes})
 
     # --- Warm-up ------------------------------------------------------------------------------------------------------
 

@@ -52,6 +52,7 @@ from coe.members.remote import resolved
 from coe.members.server_entry import server_of
 from coe.types import Member, Offer, Pool, Prices, Profile, Profiles
 from coe.types.pool import STUDENTS
+from coe.types.shapes import GraphUse
 from coe.types.sizes import WorkBySize
 from coe.utils.release import installed_version
 
@@ -298,6 +299,7 @@ def _for_gpus(runner: Checked, sample: Batch, host_s: float) -> dict[str, Any]:
         "host_item_s": copy_s + (host_s * core_speed() / VCPU_CORES if host_s else 0.0),
         "decodes_in_threads": runner.inner.decodes_in_threads,
         "gpu_passes": runner.inner.gpu_passes(runner.inputs(sample), ESTIMATED_BATCH_SIZES),
+        "graphs": runner.inner.graph_use(runner.inputs(sample), ESTIMATED_BATCH_SIZES),
     }
 
 
@@ -308,6 +310,17 @@ def gpu_fitness(member: Member, pool: Pool, folder: Path, sample: NDArray[Any]) 
             return runner.inner.gpu_fitness(runner.inputs(representative(as_inputs(sample, pool), 2)))
         except Exception as error:  # the user's code may raise anything
             return GpuFitness(verdict="not checked", reason=f"the test raised {type(error).__name__}")
+
+
+def graph_use(member: Member, pool: Pool, folder: Path, sample: NDArray[Any]) -> GraphUse:
+    """Test whether a model would use CUDA graphs, without timing it."""
+    with placed_on(CPU), contextlib.closing(make_runner(member, pool, folder)) as runner:
+        if member.logged and runner.inner.is_too_large():
+            runner.inner.load_without_weights()
+        else:
+            runner.load()
+        use = runner.inner.graph_use(runner.inputs(as_inputs(sample, pool)), ESTIMATED_BATCH_SIZES)
+    return use or GraphUse(obstacle="it does not run in torch")
 
 
 def with_fitness(times: CoreTimes, fitness: GpuFitness) -> CoreTimes:

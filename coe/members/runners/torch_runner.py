@@ -248,6 +248,7 @@ class TorchRunner(Runner):
 
     def graph_use(self, batch: Batch, batch_sizes: Sequence[int]) -> GraphUse | None:
         """Rehearse a capture. A batch takes one pass."""
+        del batch_sizes
         if self._exported is not None:
             return None
         if self._has_any_shape:
@@ -258,9 +259,7 @@ class TorchRunner(Runner):
             return GraphUse(obstacle=obstacle)
         if HostInputs.of(self._inputs(batch[:2])).row_format != self._example(Shape(2), 1).row_format:
             return GraphUse(obstacle="its `preprocess` gives items different shapes")
-
-        shapes = {size: buckets.shape_for(size) or Shape(size) for size in batch_sizes}
-        return GraphUse(buckets=buckets, passes={size: (shape.size,) for size, shape in shapes.items()})
+        return GraphUse(buckets=buckets)
 
     def optimize(self, batch_size: int) -> str:
         """Capture the graphs for batches up to a size."""

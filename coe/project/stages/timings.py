@@ -28,12 +28,24 @@ from coe.cost.machines import HERE, is_here
 from coe.errors import CoeError, InvalidInput, Problem
 from coe.io.data.lengths import item_lengths
 from coe.io.storage import files
-from coe.io.storage.migrations.core_times import RECOUNT_INPUTS, has_outdated_counts, lacks_step_shares
+from coe.io.storage.migrations.core_times import (
+    RECOUNT_INPUTS,
+    has_outdated_counts,
+    lacks_graph_test,
+    lacks_step_shares,
+)
 from coe.members.base import BatchReply
 from coe.members.code import fingerprint
 from coe.members.devices import local_hardware
 from coe.members.devices.fitness import GpuFitness
-from coe.members.profiling.estimate import core_times, gpu_fitness, library_versions, with_fitness, with_size_curves
+from coe.members.profiling.estimate import (
+    core_times,
+    gpu_fitness,
+    graph_use,
+    library_versions,
+    with_fitness,
+    with_size_curves,
+)
 from coe.members.profiling.hosted import BATCH_SIZES, profile_hosted
 from coe.members.profiling.int8 import uses_vnni
 from coe.members.profiling.quote import MIN_RUNS, WARM_UP_RUNS
@@ -65,6 +77,7 @@ from coe.project.stages.server_profiles import ServerProfiles
 from coe.project.stages.unused_gpus import how_to_time
 from coe.types import BEST, Member, Offer, Pool, Profile, Profiles
 from coe.types.observations import ObservedTiming
+from coe.types.shapes import GraphUse
 
 TIMED_REQUESTS = (MIN_RUNS + WARM_UP_RUNS) * sum(BATCH_SIZES)
 """The number of requests that timing a hosted model takes."""
@@ -166,6 +179,8 @@ class CpuTimer:
             times = self._with_step_shares(times, member, version)
         if has_outdated_counts(times) or (times.by_size is None and self._has_mixed_rows):
             times = self._recounted(times, member, inputs, for_gpus=for_gpus, is_stated=bool(stated_s))
+        if lacks_graph_test(times):
+            times = times.model_copy(update={"graphs": self._graph_use(member, inputs)})
         if stated_s:
             return times.model_copy(update={"seconds": stated_s, "machine": GIVEN_MACHINE, "used_vnni": None})
         if times.used_vnni is None and times.machine == local_hardware.cpu_name():  # stored times may lack it
@@ -209,6 +224,16 @@ class CpuTimer:
         )
         counted = {"work": retimed.work or times.work, "gpu_passes": retimed.gpu_passes}
         return times.model_copy(update={"by_size": times.by_size or retimed.by_size, **counted})
+
+    def _graph_use(self, member: Member, inputs: Mapping[str, str]) -> GraphUse:
+        return self.project.cache.get(
+            f"sizes/{digest(member.name)[:16]}-graphs.yaml",
+            inputs,
+            compute=lambda: graph_use(member, self.pool, self.project.folder, self.rows),
+            read=lambda path: files.read(path, GraphUse),
+            write=files.write,
+            survives_upgrade=True,
+        )
 
     def _thread_speedups(self, member: Member, version: str) -> dict[int, float]:
         return self.project.cache.get(

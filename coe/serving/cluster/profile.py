@@ -363,6 +363,8 @@ def measured_on(device: Device | None, member: Member, work: _Measurement, base_
     load_s = time.perf_counter() - started
     with closing(runner):
         make_batch = _batches(member, work.pool, work.sample)
+        if is_gpu:  # as a replica does
+            runner.inner.optimize(LARGE_BATCH_SIZES[-1] if work.tries_larger else max(work.batch_sizes))
         memory = _memory_by_size(runner, make_batch, work.batch_sizes) if is_gpu else {}
         between = None if simulated is None else forget_caches()  # simulated nodes compute on a shared CPU
         wait_s: dict[int, float] = {}

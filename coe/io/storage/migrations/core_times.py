@@ -23,3 +23,8 @@ def lacks_step_shares(times: CoreTimes) -> bool:
 def has_outdated_counts(times: CoreTimes) -> bool:
     """Return whether a model's operations were counted by the rules of version 1."""
     return times.work is not None and times.version == 1
+
+
+def lacks_graph_test(times: CoreTimes) -> bool:
+    """Return whether a network in torch was counted for GPUs, but not tested for CUDA graphs."""
+    return times.work is not None and times.engine in ("torch", "compile") and times.graphs is None
