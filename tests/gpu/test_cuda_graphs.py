@@ -96,8 +96,9 @@ def test_the_plan_knows_a_model_that_runs_eagerly(name, tmp_path, request):
     items = X[:5] * 200
     expected = reference.predict(items)
 
-    runner, _ = replica(pool, tmp_path, request)
+    runner, alerts = replica(pool, tmp_path, request)
 
+    assert not alerts or (not IS_REAL and name in ("tolist", "upload")), "the stand-in's copies are no operations"
     assert use.buckets is None
     assert engine_networks.EAGER[name][0] in use.obstacle
     assert graphs_of(runner) is None

@@ -30,6 +30,7 @@ Examples = Callable[[Shape, int], HostInputs]
 ROW_TOLERANCE = 1e-3
 """The same kernels give a row the same outputs beside any others, unless they add in a random order."""
 
+_TRANSFER = "it copies tensors between the host and the GPU"
 _PLAIN = (bool, int, float, str, type(None))
 _HOST_READS = frozenset({"item", "tolist", "__bool__", "__int__", "__float__", "__index__", "cpu"})
 _INDEXING = ("index", "index_put", "index_put_", "_index_put_impl_")
@@ -120,7 +121,7 @@ def _transfer_obstacle(engine: Rehearsed, inputs: HostInputs) -> str:
 
     with _Transfers([*module.parameters(), *module.buffers(), *tensors_in(arguments)]) as transfers:
         engine.call_module(arguments, inputs.rows)
-    return transfers.obstacle or ("" if transfers.first_copy is None else "it mixes tensors of the host and the GPU")
+    return transfers.obstacle or ("" if transfers.first_copy is None else _TRANSFER)
 
 
 class _Transfers(DeviceTracker):
@@ -136,7 +137,7 @@ class _Transfers(DeviceTracker):
         if name in _HOST_READS and is_from_gpu:
             self.obstacle = self.obstacle or f"it reads a tensor on the host ({name.strip('_')})"
         elif name in ("to", "type_as", "tensor", "as_tensor") and self._is_on_gpu(result) != is_from_gpu:
-            self.obstacle = self.obstacle or f"it copies between the host and the GPU ({name})"
+            self.obstacle = self.obstacle or _TRANSFER
         return result
 
 
@@ -180,6 +181,9 @@ class _Trace(TorchDispatchMode):  # type: ignore[misc]
         self.obstacle = self.obstacle or self._obstacle_in(func, args, is_constant=is_constant)
 
         result = func(*args, **kwargs)
+        if _is_transfer(name_of(func), tensors_in((args, result))):
+            self.obstacle = self.obstacle or _TRANSFER
+
         for memory in map(memory_of, tensors_in(result)):
             if all(memory is not other for other in read):
                 self._own[id(memory)] = memory
@@ -198,6 +202,14 @@ class _Trace(TorchDispatchMode):  # type: ignore[misc]
         if not is_constant and _waits_for_values(func, args):
             return f"it reads a tensor on the host ({'item' if name == '_local_scalar_dense' else name})"
         return ""
+
+
+def _is_transfer(name: str, tensors: Sequence[Any]) -> bool:
+    if name not in ("lift_fresh", "_to_copy", "copy_"):
+        return False
+
+    is_on_gpu = {tensor.is_cuda for tensor in tensors}
+    return any(is_on_gpu) if name == "lift_fresh" else len(is_on_gpu) > 1
 
 
 def _waits_for_values(func: Any, args: Sequence[Any]) -> bool:
