@@ -6,6 +6,8 @@ import torch
 
 from coe.io.data import images
 from coe.members.devices.assignment import CPU
+from coe.members.engines import cuda_graphs
+from coe.members.engines.in_torch import TorchEngine
 from coe.members.images.options import with_fast_preprocessing
 from coe.members.shorthand import member_from
 from coe.serving.batch_executor import BatchExecutor
@@ -76,6 +78,34 @@ def test_a_query_never_captures_and_only_a_batch_outside_the_buckets_calls_the_m
     runner.predict(X[:7])
     runner.predict(X[:7])
     assert calls == [2]
+
+
+def test_the_buckets_end_where_a_replay_takes_longer_than_the_launches(tmp_path, request, monkeypatch):
+    monkeypatch.setattr(cuda_graphs, "_time_s", lambda _: 0.005)
+    monkeypatch.setattr(cuda_graphs, "_time_replay_s", lambda _, inputs: 0.001 * inputs.rows)
+    runner, alerts = replica(network_pool("counted"), tmp_path, request)
+    calls = engine_networks.Counted.calls
+    calls[0] = 0
+
+    for size in (3, 4, 5):
+        runner.predict(X[:size])
+
+    assert (len(graphs_of(runner)), calls, alerts) == (3, [1], [])
+
+
+def test_graphs_give_way_to_a_full_batch_that_needs_their_memory(tmp_path, request, monkeypatch):
+    launch = TorchEngine.launch
+
+    def launch_within_memory(engine, inputs, rows):
+        if rows > 256 and engine.graphs:
+            raise torch.OutOfMemoryError("CUDA out of memory")
+        return launch(engine, inputs, rows)
+
+    monkeypatch.setattr(TorchEngine, "launch", launch_within_memory)
+    runner, (alert,) = replica(network_pool("counted"), tmp_path, request, batch_size=512)
+
+    assert "its CUDA graphs do not fit in its GPU memory" in alert
+    assert (graphs_of(runner), runner.max_batch_size) == (None, None)
 
 
 def test_passes_that_are_launched_together_keep_their_own_outputs(tmp_path, request):

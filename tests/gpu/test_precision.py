@@ -7,6 +7,7 @@ import numpy as np
 import pytest
 import torch
 
+from coe.members.devices import float16_on_cpu
 from coe.members.devices.assignment import CPU
 from coe.members.shorthand import member_from
 from coe.serving.batch_executor import BatchExecutor
@@ -77,6 +78,27 @@ def test_the_plans_precision_computes_what_a_written_one_does(tmp_path, request)
         return runner.predict(np.array(tiny_models.TEXTS)[:, None]).tolist()
 
     assert answers(gpu_precision="float16") == answers(precision="float16") != answers()
+
+
+@pytest.mark.parametrize("dtype", [torch.float16, torch.bfloat16])
+@pytest.mark.parametrize("layout", [torch.contiguous_format, torch.channels_last])
+def test_a_cpu_rounds_products_of_several_blocks_once(dtype, layout, monkeypatch):
+    monkeypatch.setattr(float16_on_cpu, "_BLOCK_NUMBERS", 1000)
+    torch.manual_seed(0)
+    images = torch.randn(70, 3, 8, 8).to(dtype, memory_format=layout)
+    products = [
+        (torch.nn.functional.conv2d, images, torch.randn(4, 3, 3, 3).to(dtype)),
+        (torch.nn.functional.linear, images, torch.randn(5, 8).to(dtype), torch.randn(5).to(dtype)),
+        (torch.nn.functional.scaled_dot_product_attention, images, images, images),
+    ]
+
+    for product, *operands in products:
+        expected = product(*(operand.float() for operand in operands)).to(dtype)
+        with float16_on_cpu.evaluation_mode("cpu", dtype, "torch")():
+            found = product(*operands)
+
+        assert (found.dtype, found.stride()) == (dtype, expected.stride())
+        assert (found == expected).float().mean() > 0.99
 
 
 # --- Overflows --------------------------------------------------------------------------------------------------------

@@ -15,8 +15,8 @@ pytest.importorskip("transformers", reason="needs pip install '.[transformers]'"
 import transformers
 
 from coe.members.base import BatchReply, make_runner
+from coe.members.engines.in_torch import TorchEngine
 from coe.members.hub.lengths import groups, padded_passes
-from coe.members.hub.texts import Texts
 from coe.members.hub.tokenizing import TextEncoder
 from coe.members.preprocessing import Step, apply_chains_to_batch
 from coe.members.profiling.steps import time_host
@@ -85,8 +85,8 @@ def test_an_end_token_in_one_text_adds_one_pass(tmp_path, monkeypatch):
     texts = ["a good film", "a [SEP] film", "a bad plot", "not very dull"]
 
     passes = []
-    run = Texts._run
-    monkeypatch.setattr(Texts, "_run", lambda self, inputs: passes.append(inputs) or run(self, inputs))
+    run = TorchEngine.launch
+    monkeypatch.setattr(TorchEngine, "launch", lambda self, inputs: passes.append(inputs) or run(self, inputs))
 
     assert runner.predict(np.array(texts)[:, None]) == close(alone(model, tokenizer, texts))
     assert sorted(len(inputs["input_ids"]) for inputs in passes) == [1, 3]

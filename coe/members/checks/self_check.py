@@ -30,6 +30,8 @@ VERSION = 1
 FLOAT32_TOLERANCE = 0.01
 LOW_PRECISION_TOLERANCE = 0.05
 """The change in a probability that counts as rounding, for a model that may compute with 16 or 8 bits."""
+BFLOAT16_TOLERANCE = 0.1
+"""Logits from 16 to 32 have steps of 1/8 in bfloat16. A step in each of two moves a probability by up to 0.0625."""
 
 CONFIDENT_CHANGE = 0.4
 """An answer that changes together with this much probability was no borderline case."""
@@ -153,6 +155,9 @@ def stored_origin(path: Path) -> Origin:
 
 def tolerance(member: Member, *, on_gpu: bool) -> float:
     """Return the change in a probability that rounding can explain."""
+    if (member.precision or (member.gpu_precision if on_gpu else None)) == "bfloat16":
+        return BFLOAT16_TOLERANCE
+
     is_low_precision = on_gpu or member.traits.may_be_quantized or member.precision not in (None, "float32")
     return LOW_PRECISION_TOLERANCE if is_low_precision else FLOAT32_TOLERANCE
 

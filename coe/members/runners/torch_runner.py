@@ -331,6 +331,8 @@ class TorchRunner(Runner):
             self._in_torch = None  # so that the GPU never holds two copies
             self._in_torch = self._new_engine(retarget=True)
         else:
+            if self.variant.engine == "compile":
+                log.warning("%s can no longer be compiled, and runs in eager mode", self._member.name)
             self._engine.run_eagerly_in(torch_repairs.AlignDevices)
             self.variant = Variant(self.variant.precision, "torch")
         return run()

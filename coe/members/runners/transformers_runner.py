@@ -29,6 +29,7 @@ from coe.io.data.labels import listed
 from coe.io.data.records import as_dicts
 from coe.io.storage.proposed_keys import ModelKeys
 from coe.members.base import Batch, BatchReply, Runner
+from coe.members.checks.self_check import BFLOAT16_TOLERANCE, LOW_PRECISION_TOLERANCE
 from coe.members.devices.assignment import compute_threads
 from coe.members.devices.fitness import RUNS, GpuFitness, graph_fitness
 from coe.members.hub.replies import PROBES
@@ -62,11 +63,8 @@ log = logging.getLogger("coe.member")
 GIB = 2**30
 MAX_LOCAL_PARAMETERS = 10**9
 """A larger model is not loaded for planning if its answers are logged."""
-TOLERANCE = {"float32": 0.001, "float16": 0.05, "bfloat16": 0.1}
-"""The most by which a probability may differ from that of the pipeline, which computes in float32.
-
-Logits from 16 to 32 have steps of 1/8 in bfloat16. One step in each of two logits moves a probability by up to 0.0625.
-"""
+TOLERANCE = {"float32": 0.001, "float16": LOW_PRECISION_TOLERANCE, "bfloat16": BFLOAT16_TOLERANCE}
+"""The most by which a probability may differ from that of the pipeline, which computes in float32."""
 
 
 class TransformersRunner(Runner):
