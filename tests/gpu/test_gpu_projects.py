@@ -71,7 +71,9 @@ def test_estimates_are_the_same_from_a_slower_laptop_and_count_activations(
     for cpu_s in (0.001, 0.2):
         monkeypatch.setattr(estimate, "time_call", lambda _, cpu_s=cpu_s: stopwatch.CallTime(cpu_s))
         (folder := tmp_path / str(cpu_s)).mkdir()
-        found.append(project(folder, {"torch": "gpu_nets:Wide"}).profiles().find("net", "T4").timings)
+        found.append(
+            project(folder, {"torch": "gpu_nets:Wide", "precision": "float32"}).profiles().find("net", "T4").timings
+        )
     assert found[0] == found[1]
     assert 1 <= found[0][-1].memory_gib / (found[0][-1].batch_size * 12 / 1024) <= 2
 
@@ -114,7 +116,9 @@ def test_an_earlier_releases_counts_are_replaced_and_its_times_kept(tmp_path, mo
 
 
 def test_a_failed_model_does_not_lose_the_timings_of_the_others(tmp_path, monkeypatch):
-    opened = project(tmp_path, SIGN, models={"net": SIGN, "other": {"torch": "gpu_nets:Fine"}})
+    opened = project(
+        tmp_path, SIGN, models={"net": SIGN | {"precision": "float32"}, "other": {"torch": "gpu_nets:Fine"}}
+    )
     offer = opened.prices.offer("g4dn.xlarge")
     timed = [opened.profiles().find("net", "T4").model_copy(update={"origin": "measured", "error_factor": None})]
 
@@ -194,7 +198,7 @@ def test_measuring_reports_changed_decisions_and_keeps_no_simulated_times(
 
     monkeypatch.setattr("coe.serving.cluster.profile.profile_members", on_the_cluster)
     assert opened.measure("cluster").find("net", "T4").origin == ("measured" if timed_on is None else "estimated")
-    assert "With net on T4, 3 of " in " ".join(str(opened.check()).split())
+    assert "With net on T4, 3 of " in " ".join(opened.check().notes)
 
 
 def test_check_names_a_gpu_without_published_measurements(tmp_path):
