@@ -70,6 +70,9 @@ class PlainImages:
         """Return the probabilities."""
         pixels = torch.from_numpy(np.stack(crops)).to(self._device).permute(0, 3, 1, 2)
         inputs = (pixels.to(self._dtype) - self._mean) / self._std
+
+        # Compile once for all batch sizes, with a fixed height and width.
+        torch._dynamo.maybe_mark_dynamic(inputs, 0)
         return self._model(inputs).float().softmax(dim=1).cpu().numpy()
 
 

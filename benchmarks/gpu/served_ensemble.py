@@ -75,11 +75,11 @@ def main(argv: Sequence[str] | None = None) -> None:
     with tempfile.TemporaryDirectory() as scratch:
         project = (args.project or Path(scratch, "project")).resolve()
         train_ensemble(project, args.banking77, args.small, args.large, args.steps, device)
-        write_project(project, questions, args.load)
+        write_project(project, questions, args.load, Path(scratch, "packages"))
 
         environment = _environment(Path(scratch), is_gpu=not args.cpu)
         _run_coe(project, environment, "check")
-        if not args.estimated:
+        if not (args.estimated or args.cpu):
             _run_coe(project, environment, "plan", "--measure", "here")
         _run_coe(project, environment, "plan", "--details")
 
@@ -87,7 +87,7 @@ def main(argv: Sequence[str] | None = None) -> None:
             ours = measure_at_load(service, questions, args.load, args.seconds)
             _run_coe(project, environment, "report", "--details")
             ours |= measure_peak(questions, args.seconds)
-        print(ours, flush=True)
+        publish("The cascade", [ours], None)
 
         # Without this file, the head that plain `serve run` starts would query the clouds' metadata addresses.
         Path(scratch, "ray_bootstrap_config.yaml").write_text("{}\n")
@@ -118,8 +118,8 @@ def _parse_arguments(argv: Sequence[str] | None) -> argparse.Namespace:
     return parser.parse_args(argv)
 
 
-def write_project(project: Path, questions: Questions, load_per_s: int) -> None:
-    """Write the data and the `coe.yaml` of the ensemble."""
+def write_project(project: Path, questions: Questions, load_per_s: int, packages: Path) -> None:
+    """Write the data and the `coe.yaml`. The models are too large for Ray's upload, and go through `packages`."""
     with (project / "data.csv").open("w", encoding="utf-8", newline="") as file:
         csv.writer(file).writerows([("text", "label"), *((row["text"], row["category"]) for row in questions)])
 
@@ -130,6 +130,7 @@ def write_project(project: Path, questions: Questions, load_per_s: int) -> None:
         "data": "data.csv",
         "machines": {"here": USD_PER_HOUR},
         "promise": {"accuracy": f"within 2% of {LARGE}", "p99": "200 ms", "load": f"{load_per_s}/s"},
+        "service": {"code": str(packages), "self_check": "rows"},
     }
     (project / "coe.yaml").write_text(yaml.safe_dump(keys, sort_keys=False))
 
@@ -242,17 +243,16 @@ def measure_peak(questions: Questions, seconds: float) -> dict[str, float]:
 
 
 def answer_shares(bodies: Mapping[int, bytes], questions: Questions) -> dict[str, float]:
-    """Return the shares of right and of escalated answers, from the responses by the number of their request."""
+    """Return the shares of right, escalated and degraded answers, from the responses by their request's number."""
     groups = _groups(questions)
-    is_right = []
-    is_escalated = []
+    answers = [answer for body in bodies.values() for answer in json.loads(body)["answers"]]
+    labels = [question["category"] for number in bodies for question in groups[number % len(groups)]]
 
-    for number, body in bodies.items():
-        for answer, question in zip(json.loads(body)["answers"], groups[number % len(groups)], strict=True):
-            is_right.append(answer.get("answer") == question["category"])
-            is_escalated.append(answer.get("tier", 1) > 1)
-
-    return {"accuracy": fmean(is_right), "escalated": fmean(is_escalated)}
+    return {
+        "accuracy": fmean(answer.get("answer") == label for answer, label in zip(answers, labels, strict=True)),
+        "escalated": fmean(answer.get("tier", 1) > 1 for answer in answers),
+        "degraded": fmean(answer.get("degraded", False) for answer in answers),
+    }
 
 
 def _groups(questions: Questions) -> list[Questions]:

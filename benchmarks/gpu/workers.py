@@ -31,7 +31,7 @@ BATCHES = 4
 """The number of different batches of each size."""
 WARM_UP_ROUNDS = 3
 """`torch.compile` replays a CUDA graph from the third call with a shape on."""
-ONE_THREAD = {"OMP_NUM_THREADS": "1", "TOKENIZERS_PARALLELISM": "false", "TORCHINDUCTOR_COMPILE_THREADS": "1"}
+ONE_THREAD = {"OMP_NUM_THREADS": "1", "TOKENIZERS_PARALLELISM": "false"}
 
 Timer = Callable[[str, int, float], float | None]
 """From a kind of inputs, a batch size and a duration in seconds, to the seconds per batch."""

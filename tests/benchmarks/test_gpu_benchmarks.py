@@ -112,7 +112,7 @@ def test_answers_are_compared_with_the_questions_of_their_request():
     # Request 1 was rejected, and request 2 starts the questions again.
     bodies = {0: body("card", 1), 2: body("card", 2), 3: body("card", 1), 5: body("loan", 1)}
 
-    assert answer_shares(bodies, questions) == {"accuracy": 0.75, "escalated": 0.25}
+    assert answer_shares(bodies, questions) == {"accuracy": 0.75, "escalated": 0.25, "degraded": 0}
 
 
 @pytest.mark.slow
