@@ -62,7 +62,7 @@ def estimate_s(network: Network, folder: Path, items: Sequence[Any], sizes: Sequ
     times = core_times(member, pool, folder.parent, _as_batch(items), max_seconds=0)
     times = times.model_copy(update={"gpu_precision": member.gpu_precision})
     if not network.is_text:  # decoding is not timed
-        times = times.model_copy(update={"host_item_s": 0.0})
+        times = times.model_copy(update={"host_item_s": 0.0, "step_shares": None})
 
     offer = this_machine()
     profiles = profiles_on([times], Prices(offers=(offer,))).profiles
