@@ -31,7 +31,9 @@ def half_precision_line(plan: Plan) -> str:
     line = next(line for line in breakdown.lines if line.source == "precision")
     if plan.cascade.members == alone:
         return f"The saving comes from serving {line.change}."
-    return f"Without a cascade, {line.change} would cost about {dollars(line.usd)}."
+
+    caveat = " (uncertified)" if plan.baseline.is_uncertified else ""
+    return f"Without a cascade, {line.change}{caveat} would cost about {dollars(line.usd)}."
 
 
 def precision_notes(plan: Plan, timings: Timings) -> Iterator[Note]:
