@@ -58,7 +58,8 @@ class Squaring(nn.Module):
     def forward(self, x):
         first = x[:, :1]
         other = self.layer(x.clamp(-1, 1)[None])[0].reshape(-1, 2) + self.table((first[:, 0] > 0).long())
-        logits = (first * first) / (first.abs() + 1) / (first + 1e-2) * self.sides + 0 * other.to(self.sides.dtype)
+        sides = self.sides.expand(x.shape[0], 2)
+        logits = (first * first) / (first.abs() + 1) / (first + 1e-2) * sides + 0 * other.to(self.sides.dtype)
 
         if self.head == "sigmoid":
             return logits[:, 1].sigmoid()

@@ -150,6 +150,12 @@ def test_a_failure_that_the_plan_did_not_foresee_falls_back_with_an_alert(name, 
     assert len(graphs_of(replica(network_pool("counted"), tmp_path, request)[0])) == 5, "later captures still work"
 
 
+def test_the_emulation_of_float16_on_a_cpu_is_no_obstacle(tmp_path):
+    pool = network_pool("reshaping", precision="float16")
+
+    assert loaded_on(None, pool.members[0], pool, tmp_path).inner.graph_use(X, [1]).obstacle == ""
+
+
 def test_torchscript_is_captured(tmp_path, request):
     from tests.gpu.networks import build
 

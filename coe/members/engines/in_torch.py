@@ -70,7 +70,7 @@ class TorchEngine(Engine):
         self.graphs: CudaGraphs | None = None
         self.mode: Callable[[], AbstractContextManager[Any]] = evaluation_mode(device, dtype, name)
 
-        self._call = call
+        self.call = call
         self._has_rows_first = has_rows_first
         self._guard = EmbeddingGuard(module) if checks_indices and device == "cuda" else None
         self._served = torch.compile(module, dynamic=True) if name == "compile" else module
@@ -94,10 +94,10 @@ class TorchEngine(Engine):
         if self.device == "cuda":
             torch_device.use_exact_float32()  # the user's code may have changed that since the last pass
         if self._guard is None:
-            return DeviceOutputs(self._call(module, arguments, rows).float(), None)
+            return DeviceOutputs(self.call(module, arguments, rows).float(), None)
 
         self._guard.begin()
-        return DeviceOutputs(self._call(module, arguments, rows).float(), self._guard.flag())
+        return DeviceOutputs(self.call(module, arguments, rows).float(), self._guard.flag())
 
     def arguments(self, inputs: HostInputs, dtype: Any = None) -> Any:
         """Return the module's input on its device, by default in its precision."""

@@ -96,8 +96,8 @@ class _Widening(TorchDispatchMode):  # type: ignore[misc]
         if func.overloadpacket is torch.ops.aten.embedding:  # its table is large, and few rows are needed
             return _wide(func(*args, **kwargs))
 
-        # An operation must not write into a copy.
-        n_kept = 1 if func._schema.is_mutable else 0
+        # An operation must neither write into a copy, nor return a view of one.
+        n_kept = 1 if func._schema.is_mutable or func.is_view else 0
         return func(*args[:n_kept], *tree_map(_wide, args[n_kept:]), **tree_map(_wide, kwargs))
 
 

@@ -9,7 +9,7 @@ from __future__ import annotations
 import weakref
 from collections import deque
 from collections.abc import Callable, Iterator, Sequence
-from contextlib import contextmanager
+from contextlib import AbstractContextManager, contextmanager
 from dataclasses import replace
 from typing import Any, Protocol
 
@@ -41,6 +41,8 @@ class Rehearsed(Protocol):
 
     module: Any
     device: str
+    call: Callable[[Any, Any, int], Any]
+    mode: Callable[[], AbstractContextManager[Any]]
 
     def arguments(self, inputs: HostInputs) -> Any:
         """Return the module's input on its device."""
@@ -119,8 +121,9 @@ def _transfer_obstacle(engine: Rehearsed, inputs: HostInputs) -> str:
         engine.call_module(arguments, inputs.rows)
         return ""
 
-    with _Transfers([*module.parameters(), *module.buffers(), *tensors_in(arguments)]) as transfers:
-        engine.call_module(arguments, inputs.rows)
+    # The inner context sees the module's own calls, and not those with which the outer one emulates 16 bits.
+    with engine.mode(), _Transfers([*module.parameters(), *module.buffers(), *tensors_in(arguments)]) as transfers:
+        engine.call(module, arguments, inputs.rows)
     return transfers.obstacle or ("" if transfers.first_copy is None else _TRANSFER)
 
 
