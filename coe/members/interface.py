@@ -43,7 +43,7 @@ class BatchReply:
             if there are none.
         answers: The model's own class index for each answered row, of shape (n,). None means the most probable class.
         truncated: The rows whose text exceeded the model's token limit.
-        overflowed: The rows whose output was not finite in 16 bits, and which were computed again in float32.
+        overflowed: The rows that were computed again in float32, because an input or output was not finite in 16 bits.
     """
 
     probs: Probabilities

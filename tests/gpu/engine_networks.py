@@ -131,6 +131,7 @@ EAGER = {
 """Each with some words of its obstacle."""
 _OTHERS = {
     "counted": lambda: Counted(nn.Sequential(nn.Linear(8, 64), nn.GELU(), nn.Linear(64, 2))),
+    "saturating": lambda: _linear(lambda layer, x: 9 * layer((x / 1e6).tanh())),
     "changed input": lambda: _linear(lambda layer, x: layer(x.mul_(2))),
     "other in a capture": lambda: _linear(_only_in_a_capture),
     "waiting from four rows": lambda: _linear(_waiting_from_four_rows),

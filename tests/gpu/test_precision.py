@@ -119,6 +119,20 @@ def test_an_item_that_overflows_is_computed_again_in_float32(options, device, tm
     assert not runner.ask(X[[1, 3]]).overflowed
 
 
+@ON_BOTH
+def test_an_input_beyond_float16_is_computed_again_although_its_output_is_finite(device, tmp_path, request):
+    batch = np.zeros((4, 8), dtype=np.float32)
+    batch[:, 3] = [70_000, 1, -70_000, 60_000]
+    exact = pool_with("build", options={"name": "saturating"})
+    expected = loaded_on(CPU, exact.members[0], exact, tmp_path).predict(batch)
+    half = pool_with("build", options={"name": "saturating"}, precision="float16")
+
+    reply = started(half, tmp_path, device, request).ask(batch)
+
+    assert reply.overflowed == [0, 2]
+    assert reply.probs == pytest.approx(expected, abs=0.005)
+
+
 def test_an_overflow_in_the_first_batch_does_not_hide_a_final_sigmoid(tmp_path):
     pool = pool_with("Squaring", options={"head": "sigmoid"}, precision="float16")
     runner = loaded_on(CPU, pool.members[0], pool, tmp_path)

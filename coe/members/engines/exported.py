@@ -37,10 +37,10 @@ class HostEngine(Engine):
 
     def _launch(self, inputs: Inputs, rows: int | None) -> Callable[[], Outputs]:
         values = self._compute(as_arrays(inputs))
-        if self.original is None or np.isfinite(values).all():
+        if self.original is None or self.original.dtype == torch.float32:
             return lambda: Outputs(values)
 
-        outputs = self.original.without_overflows(values, HostInputs.of(inputs, rows))
+        outputs = self.original.without_overflows(HostInputs.of(inputs, rows), lambda: values)
         return lambda: outputs
 
 

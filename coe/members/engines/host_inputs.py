@@ -12,6 +12,7 @@ from typing import Any
 
 import numpy as np
 import torch
+from numpy.typing import NDArray
 from torch.utils._pytree import tree_flatten, tree_unflatten
 
 from coe.members.images.torch_images import Crops, Normalization
@@ -52,6 +53,21 @@ class HostInputs:
     def row_format(self) -> Hashable:
         """The shapes and types of one row."""
         return self.normalizations, *((tensor.shape[1:], tensor.dtype) for tensor in self.tensors)
+
+    def rows_beyond(self, dtype: Any) -> NDArray[np.bool_]:
+        """Return which rows have a finite number that is too large for a type. A tensor without rows counts for all."""
+        limit = torch.finfo(dtype).max
+        is_beyond = np.zeros(self.rows, dtype=np.bool_)
+
+        for tensor in self.tensors:
+            if not tensor.is_floating_point() or not tensor.numel():
+                continue
+
+            lowest, highest = tensor.aminmax()
+            if not -limit <= lowest.item() <= highest.item() <= limit:  # also true for NaN
+                is_too_large = ((tensor.abs() > limit) & tensor.isfinite()).cpu().numpy()
+                is_beyond |= is_too_large.reshape(self.rows if self.has_rows_first else 1, -1).any(axis=1)
+        return is_beyond
 
     def take(self, rows: Sequence[int]) -> HostInputs:
         """Return the inputs of some rows."""

@@ -83,7 +83,7 @@ class TorchEngine(Engine):
         with torch.inference_mode():
             outputs = None if self.graphs is None else self.graphs.replay(host)
             download = _Download(outputs or self.forward(host, host.copied_to(self.device)), self.device)
-        return lambda: self.without_overflows(download.values(), host)
+        return partial(self.without_overflows, host, download.values)
 
     def forward(self, inputs: HostInputs, tensors: Sequence[Any]) -> DeviceOutputs:
         """Launch the kernels of a pass, for copies of its tensors on the device."""
@@ -117,11 +117,16 @@ class TorchEngine(Engine):
 
     # --- Overflows ----------------------------------------------------------------------------------------------------
 
-    def without_overflows(self, values: NDArray[np.float32], inputs: HostInputs) -> Outputs:
-        """Return a pass's outputs, with those that are not finite in 16 bits computed again in float32."""
-        if self.dtype not in HALF_TYPES or values.shape[:1] != (inputs.rows,):
+    def without_overflows(self, inputs: HostInputs, collect: Callable[[], NDArray[np.float32]]) -> Outputs:
+        """Collect a pass's outputs, and compute those again in float32 that have overflowed in 16 bits."""
+        if self.dtype not in HALF_TYPES:
+            return Outputs(collect())
+
+        is_beyond = inputs.rows_beyond(self.dtype)  # while a GPU is still computing
+        values = collect()
+        if values.shape[:1] != (inputs.rows,):  # which the runner reports
             return Outputs(values)
-        return self._overflow.repaired(values, partial(self._in_float32, inputs))
+        return self._overflow.repaired(values, is_beyond, partial(self._in_float32, inputs))
 
     def _in_float32(self, inputs: HostInputs, rows: Sequence[int]) -> NDArray[np.float32]:
         chosen = inputs.take(rows) if self._has_rows_first else inputs

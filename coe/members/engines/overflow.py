@@ -1,4 +1,4 @@
-"""Computes items again in float32 if their outputs are not finite in 16 bits.
+"""Computes items again in float32 if their inputs or outputs are not finite in 16 bits.
 
 The operands are widened one operation at a time, so the device needs no second copy of the weights.
 """
@@ -38,14 +38,20 @@ class OverflowRepair:
     def __init__(self, *, allows_minus_infinity: bool = False) -> None:
         self._masked_columns: NDArray[np.bool_] | bool = allows_minus_infinity
 
-    def repaired(self, values: NDArray[np.float32], in_float32: InFloat32) -> Outputs:
-        """Return a pass's outputs without overflows. An item that cannot be computed again gets NaN."""
-        if not values.ndim or np.isfinite(values).all():
+    def repaired(self, values: NDArray[np.float32], is_beyond: NDArray[np.bool_], in_float32: InFloat32) -> Outputs:
+        """Return a pass's outputs without overflows. An item that cannot be computed again gets NaN.
+
+        Args:
+            values: The outputs in 16 bits.
+            is_beyond: The rows whose inputs became infinite. Their outputs may be finite, and still wrong.
+            in_float32: Computes rows again.
+        """
+        if np.isfinite(values).all() and not is_beyond.any():
             return Outputs(values)
 
         by_row = values.reshape(len(values), -1)
         is_result = np.isfinite(by_row) | (np.isneginf(by_row) & self._masked_columns)
-        suspects = np.flatnonzero(~is_result.all(axis=1))
+        suspects = np.flatnonzero(is_beyond | ~is_result.all(axis=1))
         if not len(suspects):
             return Outputs(values)
 
@@ -56,7 +62,7 @@ class OverflowRepair:
 
         # Outputs that are the same in float32, as those for an input of NaN are, owe nothing to the precision.
         is_same = np.isclose(narrow, wide, equal_nan=True) | (np.isfinite(narrow) & np.isfinite(wide))
-        is_overflow = ~is_same.all(axis=1)
+        is_overflow = is_beyond[suspects] | ~is_same.all(axis=1)
 
         repaired = by_row.copy()
         repaired[suspects[is_overflow]] = wide[is_overflow]
