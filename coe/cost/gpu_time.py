@@ -4,7 +4,8 @@
 
 Kernels are launched while earlier ones run, so a batch takes the longer of the two. The steps of a recurrent
 layer wait for each other. A CUDA graph has one launch, and a short gap before each kernel instead. Only the work of
-unknown operators depends on the speed of the machine that counted. `coe.cost.gpu_rates` has the constants and their sources.
+unknown operators depends on the speed of the machine that counted. `coe.cost.gpu_rates` has the constants and
+their sources.
 """
 
 from __future__ import annotations
@@ -31,9 +32,9 @@ CORE_FLOPS_PER_S = 5e10
 CALL_S = 0.0003
 """The fixed time of copying a batch to the device and its result back (assumed)."""
 GRAPH_KERNEL_S = 4e-6
-"""The time that each kernel adds to the replay of a CUDA graph."""
+"""The time that each kernel adds to the replay of a CUDA graph (assumed)."""
 GRAPH_KERNEL_BYTES = 16 * 2**10
-"""The GPU memory that each kernel of a CUDA graph takes in the driver."""
+"""The GPU memory that each kernel of a CUDA graph takes in the driver (assumed)."""
 WORKSPACE = 1.5
 """Reserved memory as a multiple of the live activations: the allocator's blocks, and cuDNN's workspace (assumed)."""
 

@@ -28,7 +28,7 @@ from coe.types.shapes import Buckets, PassCosts, Shape
 
 TIMED_RUNS = 3
 REPLAY_HOST_S = 1e-4
-"""The host's time to pad, copy and replay one pass."""
+"""The host's time to pad, copy and replay one pass (assumed)."""
 FLOAT32_TOLERANCE = 1e-3
 """Another number of rows selects other kernels, which round differently."""
 
