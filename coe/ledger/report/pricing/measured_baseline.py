@@ -63,7 +63,7 @@ def with_measured_baseline(plan: Plan, speeds: Sequence[Speed], load_per_s: floa
     device = plan.device(speed.placement)
     device_name = device.accelerator if device.accelerators_per_node else device.node_type
     measured = baseline.model_copy(update={"measured_on": device_name})
-    engines = ", and the ratio of the two engines on the planning machine" if baseline.engine else ""
+    engines = ", and the planned ratio to its speed as served" if baseline.engine else ""
     basis = f"{baseline.in_words} is priced from its measured speed on {device_name}{engines}; it was not run alone."
     if speed.ambiguity > TOLERANCE:
         basis += f" Its replicas share a device, so it may be up to {1 + speed.ambiguity:.1f} times slower than that."
