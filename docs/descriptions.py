@@ -12,8 +12,8 @@ MODEL_KEYS = {
     "columns": "The table columns that the model reads, in order. Defaults to those named in its file, or all.",
     "precision": "`float32`, `float16` or `bfloat16`, for torch and transformers. By default, the planner "
     "[chooses](planning/gpus.md#precision-and-engine) on GPUs. A list makes one model of each.",
-    "engine": "For torch: `torch` (default), `compile`, `onnxruntime` or `tensorrt`. For ONNX: `onnxruntime` "
-    "(default) or "
+    "engine": "For torch: `torch` (default), `cuda_graphs`, `compile`, `onnxruntime` or `tensorrt`. "
+    "For ONNX: `onnxruntime` (default) or "
     "`tensorrt`. Transformers also have `openvino`, and default to `fastest`. A list makes one model of each.",
     "preprocess": "For torch, a `module:function` that turns a batch into the module's input.",
     "weights": "The file or folder that a torch factory or a function loads.",

@@ -12,7 +12,7 @@ from coe.types.base import ExtendedModel, FrozenModel, Name, PositiveCount, refu
 from coe.types.runner_traits import TRAITS, DeclaredTraits, RunnerTraits, traits_of
 from coe.types.secrets import secret_in
 from coe.types.token_limits import TokenLimit
-from coe.types.variants import Engine, HalfPrecision, Precision
+from coe.types.variants import GRAPHS_BY_DEFAULT, HalfPrecision, Precision, WrittenEngine
 
 STUDENT = "student-"
 """The beginning of the name of a model that `coe` has trained."""
@@ -148,7 +148,7 @@ class Member(ExtendedModel):
     columns: _Names = ()
     precision: Precision | None = None
     gpu_precision: HalfPrecision | None = None
-    engine: Engine | None = None
+    engine: WrittenEngine | None = None
     image: dict[str, Any] | None = None
     preprocess: str | None = None
     preprocessing: Preprocessing = "standard"
@@ -193,6 +193,12 @@ class Member(ExtendedModel):
     def computes_in(self) -> Precision:
         """The effective precision: `precision`, or the one that `options` implies."""
         return self.precision or ("float16" if self.traits.loads_hub_model and self.options.get("half") else "float32")
+
+    @property
+    def may_use_cuda_graphs(self) -> bool:
+        """Whether a GPU replays the model from CUDA graphs, if it runs in torch and can be captured."""
+        engine = self.options.get("engine") if self.traits.loads_hub_model else self.engine
+        return GRAPHS_BY_DEFAULT or engine == "cuda_graphs"
 
     @model_validator(mode="after")
     def _runs_as_asked(self) -> Self:

@@ -12,7 +12,7 @@ from typing import Literal, get_args
 from pydantic import StrictBool
 
 from coe.types.base import FrozenModel
-from coe.types.variants import Engine
+from coe.types.variants import WrittenEngine
 
 DeviceUse = Literal["cpu", "gpu", "unknown"]
 
@@ -31,7 +31,7 @@ class RunnerTraits:
     """Whether its first call is slow, and a trial call is free."""
     has_precision: bool = False
     """Whether it accepts the key `precision`."""
-    engines: tuple[Engine, ...] = ()
+    engines: tuple[WrittenEngine, ...] = ()
     """The values that it accepts for the key `engine`."""
 
     # --- What it loads ------------------------------------------------------------------------------------------------
@@ -164,7 +164,7 @@ TRAITS = {
         _NETWORK,
         loads_torch_module=True,
         has_precision=True,
-        engines=get_args(Engine),
+        engines=get_args(WrittenEngine),
         reads_integers=True,
         has_classes_option=False,
         extra="torch",

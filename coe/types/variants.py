@@ -10,6 +10,11 @@ Precision = Literal["float32", "float16", "bfloat16"]
 HalfPrecision = Literal["float16", "bfloat16"]
 Engine = Literal["torch", "compile", "onnxruntime", "tensorrt"]
 """`torch` is eager mode, `compile` is `torch.compile`, and `tensorrt` is ONNX Runtime with its TensorRT provider."""
+WrittenEngine = Literal["torch", "cuda_graphs", "compile", "onnxruntime", "tensorrt"]
+"""The values of the key `engine`. `cuda_graphs` is no variant: it replays the kernels of `torch`."""
+
+GRAPHS_BY_DEFAULT = False
+"""Whether every network in torch uses CUDA graphs. That needs a pass of `make test-gpu` on a real GPU."""
 
 _KEYS = ("precision", "engine")
 
@@ -56,4 +61,6 @@ def with_variants(models: Mapping[str, Any]) -> dict[str, Any]:
 def is_variant_of(name: str, model: str) -> bool:
     """True for the model's own name, and for those that `with_variants` makes of it."""
     words = name.removeprefix(f"{model}.").split(".")
-    return name == model or (name.startswith(f"{model}.") and set(words) <= {*get_args(Precision), *get_args(Engine)})
+    return name == model or (
+        name.startswith(f"{model}.") and set(words) <= {*get_args(Precision), *get_args(WrittenEngine)}
+    )

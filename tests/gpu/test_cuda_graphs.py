@@ -24,6 +24,11 @@ pytestmark = [pytest.mark.slow, pytest.mark.gpu, pytest.mark.filterwarnings("ign
 X = np.random.default_rng(0).normal(size=(40, 8)).astype(np.float32)
 
 
+@pytest.fixture(autouse=True)
+def _graphs_by_default(monkeypatch):
+    monkeypatch.setattr("coe.types.pool.GRAPHS_BY_DEFAULT", True)
+
+
 def network_pool(name, module="engine_networks", **fields):
     member = Member(name="net", model=f"tests.gpu.{module}:build", options={"name": name}, **fields)
     return Pool(classes=("no", "yes"), input_shape=(8,), members=(member,))
@@ -64,6 +69,25 @@ def test_every_batch_size_is_answered_as_on_a_cpu(name, module, tmp_path, reques
     replies = [(size, runner.predict(X[size : 2 * size])) for size in range(20, 0, -1)]
     for size, probs in replies:
         assert probs == pytest.approx(expected[size : 2 * size], abs=1e-4)
+
+
+@pytest.mark.parametrize("runner_name", ["torch", "transformers"])
+@pytest.mark.parametrize("engine", ["torch", "cuda_graphs"])
+def test_the_engine_selects_graphs_in_plans_and_replicas(engine, runner_name, tmp_path, request, monkeypatch):
+    monkeypatch.setattr("coe.types.pool.GRAPHS_BY_DEFAULT", False)
+    pool = network_pool("counted", engine=engine)
+    batch = X
+    if runner_name == "transformers":
+        tiny_models.saved(tmp_path / "m")
+        member = member_from("net", {"transformers": "m", "engine": engine}, tmp_path)
+        pool = Pool(classes=tiny_models.NAMES, input_shape=(1,), input_dtype="text", members=(member,))
+        batch = np.array(tiny_models.TEXTS)[:, None]
+    use = on_cpu(pool, tmp_path).inner.graph_use(batch, [1])
+
+    runner, alerts = replica(pool, tmp_path, request)
+
+    assert (use is not None) == bool(graphs_of(runner)) == (engine == "cuda_graphs")
+    assert (runner.inner.variant.engine, alerts) == ("torch", [])
 
 
 def test_a_query_never_captures_and_only_a_batch_outside_the_buckets_calls_the_module(tmp_path, request):

@@ -94,7 +94,7 @@ def test_stored_times_gain_their_graphs_without_being_measured_again(tmp_path, m
     with monkeypatch.context() as earlier:
         earlier.setattr(timings, "core_times", untested)
         earlier.setattr(timings, "lacks_graph_test", lambda _: False)
-        before = project(tmp_path, {"torch": "gpu_nets:Sign"}).profiles().find("net", "T4")
+        before = project(tmp_path, {"torch": "gpu_nets:Sign", "engine": "cuda_graphs"}).profiles().find("net", "T4")
 
     monkeypatch.setattr(timings, "core_times", None)
     after = coe.open(tmp_path).profiles().find("net", "T4")

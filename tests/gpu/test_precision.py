@@ -27,6 +27,11 @@ X[:, 0] = [1e6, 2, -300, -2, 300]
 ON_BOTH = pytest.mark.parametrize("device", [CPU, WHOLE], ids=["cpu", "gpu"])
 
 
+@pytest.fixture(params=[False, True], ids=["eager", "graphs"])
+def with_and_without_graphs(request, monkeypatch):
+    monkeypatch.setattr("coe.types.pool.GRAPHS_BY_DEFAULT", request.param)
+
+
 def pool_with(network, **fields):
     member = Member(name="net", model=f"tests.gpu.engine_networks:{network}", **fields)
     return Pool(classes=("no", "yes"), input_shape=(8,), members=(member,))
@@ -106,6 +111,7 @@ def test_a_cpu_rounds_products_of_several_blocks_once(dtype, layout, monkeypatch
 
 @ON_BOTH
 @pytest.mark.parametrize("options", [{}, {"layer": "gru"}, {"head": "sigmoid"}], ids=["linear", "gru", "sigmoid"])
+@pytest.mark.usefixtures("with_and_without_graphs")
 def test_an_item_that_overflows_is_computed_again_in_float32(options, device, tmp_path, request):
     exact = pool_with("Squaring", options=options)
     expected = loaded_on(CPU, exact.members[0], exact, tmp_path).predict(X)
@@ -180,6 +186,7 @@ def test_a_masked_class_is_no_overflow_and_is_computed_again_only_once(tmp_path)
 
 
 @ON_BOTH
+@pytest.mark.usefixtures("with_and_without_graphs")
 def test_only_the_texts_that_overflow_are_computed_again(device, tmp_path, request):
     model, tokenizer = tiny_models.saved(tmp_path / "m")
     texts = ["card", "a dull film was bad " * 3, "the card was bad", "film"]

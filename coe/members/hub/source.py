@@ -69,7 +69,7 @@ class HubOptions(FrozenModel):
     """The handling of a text with more tokens than the model reads."""
     top_label: bool = False
     """True takes the highest score of a model that was trained for several labels at once."""
-    engine: Literal["fastest", "torch", "onnxruntime", "tensorrt", "openvino", "compile"] = "fastest"
+    engine: Literal["fastest", "torch", "cuda_graphs", "onnxruntime", "tensorrt", "openvino", "compile"] = "fastest"
     half: bool = False
     """The same as `precision: float16`."""
     base: str = ""
@@ -136,7 +136,7 @@ class Source:
                 remedy = "export it in that precision, or use the safetensors model"
                 raise self.invalid("is an ONNX graph, whose precision is fixed", precision, remedy)
             return Variant("float32", "tensorrt" if engine == "tensorrt" else "onnxruntime")
-        return Variant(precision, "torch" if engine == "fastest" or engine == "openvino" else engine)
+        return Variant(precision, engine if engine in ("compile", "onnxruntime", "tensorrt") else "torch")
 
     def check_pinned(self) -> None:
         """Raise `InvalidInput` for a model of the hub without a commit, and name the one to write."""

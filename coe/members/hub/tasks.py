@@ -76,7 +76,7 @@ class Task(ABC):
         self.dtype = target.dtype
         self.size_bytes = 0
         self._loaded_network: Network | None = None
-        self.wanted_engine: str = source.options.engine
+        self.wanted_engine: str = "torch" if source.options.engine == "cuda_graphs" else source.options.engine
         self._threads = spare_threads() if self.device == "cpu" and source.options.engine != "compile" else 1
         if source.graph is not None:
             self.reference = "its unbatched graph"

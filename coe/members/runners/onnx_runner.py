@@ -161,7 +161,9 @@ class OnnxRunner(Runner):
             self._activation = final_activation(nodes, self._output_name)
         self._session = session
         is_half = any(one.type == "tensor(float16)" for one in session.get_inputs())
-        self.variant = Variant("float16" if is_half else "float32", self._member.engine or "onnxruntime")
+        self.variant = Variant(
+            "float16" if is_half else "float32", "tensorrt" if self._member.engine == "tensorrt" else "onnxruntime"
+        )
 
     def _prepare_for_image_files(self, declared: Sequence[Any]) -> None:
         """Set up the steps from a file to the graph's input."""

@@ -94,7 +94,8 @@ class TorchRunner(Runner):
         self._base_dir = base_dir
         self._pool = pool
 
-        target = target_of(member, Variant(member.precision or "float32", member.engine or "torch"))
+        engine = "torch" if member.engine is None or member.engine == "cuda_graphs" else member.engine
+        target = target_of(member, Variant(member.precision or "float32", engine))
         self.variant = target.variant
         self._dtype = target.dtype
         self._device = target.module_device
@@ -249,7 +250,7 @@ class TorchRunner(Runner):
     def graph_use(self, batch: Batch, batch_sizes: Sequence[int]) -> GraphUse | None:
         """Rehearse a capture. A batch takes one pass."""
         del batch_sizes
-        if self._exported is not None:
+        if self._exported is not None or not self._member.may_use_cuda_graphs:
             return None
         if self._has_any_shape:
             return GraphUse(obstacle="its `preprocess` may give texts or rows any shape")
@@ -268,9 +269,11 @@ class TorchRunner(Runner):
 
         with suppress(Exception):  # the warm-up reports a module that fails; this call only lets it be repaired
             self._with_repair(lambda: self._forward(self._blank_inputs(2), 2))
-        if self.variant.engine != (self._member.engine or "torch"):
+        if self._member.engine == "compile" and self.variant.engine != "compile":
             return "it mixes tensors of the CPU and the GPU, which rules out `engine: compile`"
-        return "" if self._has_any_shape else self._engine.optimize(Buckets().up_to(rows=batch_size), self._example)
+        if self._has_any_shape or not self._member.may_use_cuda_graphs:
+            return ""
+        return self._engine.optimize(Buckets().up_to(rows=batch_size), self._example)
 
     def drop_graphs(self) -> bool:
         """Free the graphs' memory."""

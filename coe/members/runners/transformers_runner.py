@@ -255,11 +255,15 @@ class TransformersRunner(Runner):
 
     def graph_use(self, batch: Batch, batch_sizes: Sequence[int]) -> GraphUse | None:
         """Rehearse a capture, and describe the padded passes."""
+        if not self._source.member.may_use_cuda_graphs:
+            return None
         return self._inspected().graph_use(self._items(batch), batch_sizes)
 
     def optimize(self, batch_size: int) -> str:
         """Capture the graphs for batches up to a size."""
-        return self._inspected().optimize(batch_size) if self._is_torch_on_gpu else ""
+        if not self._is_torch_on_gpu or not self._source.member.may_use_cuda_graphs:
+            return ""
+        return self._inspected().optimize(batch_size)
 
     def drop_graphs(self) -> bool:
         """Free the graphs' memory."""

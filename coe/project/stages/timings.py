@@ -179,7 +179,7 @@ class CpuTimer:
             times = self._with_step_shares(times, member, version)
         if has_outdated_counts(times) or (times.by_size is None and self._has_mixed_rows):
             times = self._recounted(times, member, inputs, for_gpus=for_gpus, is_stated=bool(stated_s))
-        if lacks_graph_test(times):
+        if member.may_use_cuda_graphs and lacks_graph_test(times):
             times = times.model_copy(update={"graphs": self._graph_use(member, inputs)})
         if stated_s:
             return times.model_copy(update={"seconds": stated_s, "machine": GIVEN_MACHINE, "used_vnni": None})
