@@ -30,14 +30,14 @@ NAME = "network"
 class CoeRunner:
     """The runner of a replica that has this machine's GPU to itself."""
 
-    def __init__(self, network: Network, folder: Path, batch_size: int) -> None:
+    def __init__(self, network: Network, folder: Path, batch_size: int, engine: str | None = None) -> None:
         self._is_text = network.is_text
 
         offer = this_machine()
         load = {"replicas": 1, "traffic": 1, "expected_batch": 1, "expected_busy_s": 0.001, "utilisation": 0.1}
         placement = Placement(member=NAME, node_type=offer.node_type, batch_size=batch_size, share=1.0, **load)
 
-        pool = default_pool(network, folder)
+        pool = planned_pool(network, folder, engine)
         self._runner = loaded(pool, placement, str(folder.parent), replica_device(placement, offer))
 
     def prepare(self, items: Sequence[Any]) -> Any:
@@ -54,9 +54,11 @@ class CoeRunner:
         return reply.probs
 
 
-def estimate_s(network: Network, folder: Path, items: Sequence[Any], sizes: Sequence[int]) -> dict[int, float]:
+def estimate_s(
+    network: Network, folder: Path, items: Sequence[Any], sizes: Sequence[int], engine: str | None = None
+) -> dict[int, float]:
     """Return the planner's time for what `CoeRunner.predict` does, by batch size. It does not use the GPU."""
-    pool = default_pool(network, folder)
+    pool = planned_pool(network, folder, engine)
     [member] = pool.members
 
     times = core_times(member, pool, folder.parent, _as_batch(items), max_seconds=0)
@@ -72,9 +74,10 @@ def estimate_s(network: Network, folder: Path, items: Sequence[Any], sizes: Sequ
     return {size: service_s(profile, size) for size in sizes if size <= profile.timings[-1].batch_size}
 
 
-def default_pool(network: Network, folder: Path) -> Pool:
-    """Return the pool of a plan for a model without settings, whose certificate covers float16."""
-    member = member_from(NAME, {network.library: folder.name}, folder.parent)
+def planned_pool(network: Network, folder: Path, engine: str | None) -> Pool:
+    """Return the pool of a plan for a model without `precision`, whose certificate covers float16."""
+    entry = {network.library: folder.name} | ({"engine": engine} if engine else {})
+    member = member_from(NAME, entry, folder.parent)
     if "gpu_precision" in Member.model_fields:
         member = member.model_copy(update={"gpu_precision": "float16"})
 

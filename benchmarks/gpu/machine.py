@@ -1,4 +1,4 @@
-"""The check for a GPU that both benchmarks start with."""
+"""The options and the check for a GPU that both benchmarks start with."""
 
 from __future__ import annotations
 
@@ -11,8 +11,9 @@ NO_GPU = "this benchmark needs an NVIDIA GPU and a CUDA build of torch; to try i
 _PRINT_GPU = "import torch; print(torch.cuda.get_device_name() if torch.cuda.is_available() else '')"
 
 
-def add_cpu_option(parser: argparse.ArgumentParser) -> None:
-    """Add `--cpu`."""
+def add_common_options(parser: argparse.ArgumentParser) -> None:
+    """Add the options of both benchmarks."""
+    parser.add_argument("--engine", help="the `engine` of the models in coe, such as cuda_graphs; by default, none")
     parser.add_argument("--cpu", action="store_true", help="run without a GPU, only to test the benchmark")
 
 

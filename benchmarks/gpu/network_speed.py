@@ -1,6 +1,6 @@
 """Time six networks on this machine's GPU, in `coe` and without it, beside the planner's estimate.
 
-    python -m benchmarks.gpu.network_speed $DATA/text_banking77 [--baseline CHECKOUT] [--json OUT]
+    python -m benchmarks.gpu.network_speed $DATA/text_banking77 [--baseline CHECKOUT] [--engine NAME] [--json OUT]
 
 coe       A replica's runner, as a default plan loads it once float16 is certified.
 baseline  The same in another checkout, such as a `git worktree` of the previous release.
@@ -35,7 +35,7 @@ from statistics import geometric_mean, median
 from typing import NamedTuple
 
 from benchmarks.figures import publish, save
-from benchmarks.gpu.machine import add_cpu_option, require_gpu
+from benchmarks.gpu.machine import add_common_options, require_gpu
 from benchmarks.gpu.networks import BERT, NETWORKS, save_network
 from benchmarks.gpu.workers import BASELINE, COE, COMPILED, ESTIMATE, FLOAT16, FLOAT32, Settings, Worker
 
@@ -70,7 +70,9 @@ def main(argv: Sequence[str] | None = None) -> int:
 
     with tempfile.TemporaryDirectory() as models:
         device = "cpu" if args.cpu else "cuda"
-        settings = Settings(Path(models), args.banking77, tuple(args.sizes), device, args.compile_mode, args.baseline)
+        settings = Settings(
+            Path(models), args.banking77, tuple(args.sizes), device, args.compile_mode, args.baseline, args.engine
+        )
 
         for first in range(0, len(args.networks), args.together):
             networks = args.networks[first : first + args.together]
@@ -102,7 +104,7 @@ def _parse_arguments(argv: Sequence[str] | None) -> argparse.Namespace:
     parser.add_argument("--compile-mode", default="reduce-overhead", help="the mode of torch.compile")
     parser.add_argument("--tokenizer", default=BERT, help="a name on the Hugging Face Hub, or a folder")
     parser.add_argument("--json", help="a file for the times")
-    add_cpu_option(parser)
+    add_common_options(parser)
     args = parser.parse_args(argv)
 
     if args.baseline and not (args.baseline / "coe/__init__.py").is_file():

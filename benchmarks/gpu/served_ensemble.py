@@ -1,9 +1,9 @@
 """Serve a trained ensemble on this machine's GPU, beside its large model alone in float16 on plain Ray Serve.
 
-    python -m benchmarks.gpu.served_ensemble $DATA/text_banking77 [--project FOLDER] [--json OUT]
+    python -m benchmarks.gpu.served_ensemble $DATA/text_banking77 [--project FOLDER] [--engine NAME] [--json OUT]
 
 Three small voters and BERT-base are fine-tuned on Banking77's training rows. The project has the test rows and the
-written cascade, and no word on precision or engines. It goes through `coe check`, `coe plan --measure here`,
+written cascade, and no word on precision. It goes through `coe check`, `coe plan --measure here`,
 `serve run` and `coe report`. Plain Ray Serve gets the settings that `coe` starts Ray with, and dynamic batching.
 
 Both services get the same requests of 16 test questions: first Poisson arrivals at the planned load, and then a closed
@@ -38,7 +38,7 @@ import yaml
 
 from benchmarks.closed_loop import closed_loop
 from benchmarks.figures import publish
-from benchmarks.gpu.machine import add_cpu_option, require_gpu
+from benchmarks.gpu.machine import add_common_options, require_gpu
 from benchmarks.gpu.networks import BERT, read_questions
 from benchmarks.gpu.training import LARGE, MINILM, VOTER_LAYERS, train_ensemble
 from coe.io.web.load import Post, open_loop
@@ -75,7 +75,7 @@ def main(argv: Sequence[str] | None = None) -> None:
     with tempfile.TemporaryDirectory() as scratch:
         project = (args.project or Path(scratch, "project")).resolve()
         train_ensemble(project, args.banking77, args.small, args.large, args.steps, device)
-        write_project(project, questions, args.load, Path(scratch, "packages"))
+        write_project(project, questions, args.load, Path(scratch, "packages"), args.engine)
 
         environment = _environment(Path(scratch), is_gpu=not args.cpu)
         _run_coe(project, environment, "check")
@@ -114,18 +114,19 @@ def _parse_arguments(argv: Sequence[str] | None) -> argparse.Namespace:
     parser.add_argument("--plain-replicas", type=int, default=4, help="the replicas of plain Ray Serve")
     parser.add_argument("--estimated", action="store_true", help="serve the first plan, without measuring the models")
     parser.add_argument("--json", help="a file for the figures")
-    add_cpu_option(parser)
+    add_common_options(parser)
     return parser.parse_args(argv)
 
 
-def write_project(project: Path, questions: Questions, load_per_s: int, packages: Path) -> None:
+def write_project(project: Path, questions: Questions, load_per_s: int, packages: Path, engine: str | None) -> None:
     """Write the data and the `coe.yaml`. The models are too large for Ray's upload, and go through `packages`."""
     with (project / "data.csv").open("w", encoding="utf-8", newline="") as file:
         csv.writer(file).writerows([("text", "label"), *((row["text"], row["category"]) for row in questions)])
 
+    settings = {"engine": engine} if engine else {}
     keys = {
         "name": "intents",
-        "models": {name: {"transformers": name} for name in (*VOTER_LAYERS, LARGE)},
+        "models": {name: {"transformers": name, **settings} for name in (*VOTER_LAYERS, LARGE)},
         "cascade": [{"ask": list(VOTER_LAYERS), "answer_if": "all agree"}, LARGE],
         "data": "data.csv",
         "machines": {"here": USD_PER_HOUR},

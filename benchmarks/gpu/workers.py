@@ -48,6 +48,7 @@ class Settings:
         device: `cuda` or `cpu`.
         compile_mode: The mode of `torch.compile`.
         baseline: Another checkout of `coe`, if any.
+        engine: The `engine` of this checkout's runner, if it is not the default.
     """
 
     models: Path
@@ -56,6 +57,7 @@ class Settings:
     device: str
     compile_mode: str
     baseline: Path | None = None
+    engine: str | None = None
 
 
 class Worker:
@@ -165,7 +167,7 @@ def _load_runner(name: str, contender: str, settings: Settings) -> Any:
     if contender in (COE, BASELINE):
         from benchmarks.gpu.coe_runner import CoeRunner
 
-        return CoeRunner(network, folder, max(settings.sizes))
+        return CoeRunner(network, folder, max(settings.sizes), settings.engine if contender == COE else None)
 
     from benchmarks.gpu.plain_runners import plain_runner
 
@@ -179,7 +181,7 @@ def _estimator(name: str, settings: Settings) -> Timer:
 
     network = NETWORKS[name]
     estimates_s = {
-        inputs: estimate_s(network, settings.models / name, _items(inputs, settings), settings.sizes)
+        inputs: estimate_s(network, settings.models / name, _items(inputs, settings), settings.sizes, settings.engine)
         for inputs in network.inputs
     }
     return lambda inputs, size, _seconds: estimates_s[inputs].get(size)

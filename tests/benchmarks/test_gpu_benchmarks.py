@@ -126,7 +126,8 @@ def test_a_worker_that_is_late_has_an_error_and_no_times(banking77):
 
 
 @pytest.mark.slow
-def test_coe_and_plain_transformers_compute_the_same_probabilities(tmp_path):
+@pytest.mark.parametrize("engine", [None, "cuda_graphs"])
+def test_coe_and_plain_transformers_compute_the_same_probabilities(engine, tmp_path):
     transformers = pytest.importorskip("transformers")
     from benchmarks.gpu.coe_runner import CoeRunner, estimate_s
     from benchmarks.gpu.plain_runners import plain_runner
@@ -140,8 +141,8 @@ def test_coe_and_plain_transformers_compute_the_same_probabilities(tmp_path):
     save_network(network, folder, str(tmp_path / "words"))
 
     texts = ["late card", "card card card late"]
-    runners = [CoeRunner(network, folder, len(texts)), plain_runner(network, folder, "cpu", "float32", None)]
+    runners = [CoeRunner(network, folder, len(texts), engine), plain_runner(network, folder, "cpu", "float32", None)]
     ours, plain = (runner.predict(runner.prepare(texts)) for runner in runners)
 
     assert ours == pytest.approx(plain, abs=1e-4)
-    assert estimate_s(network, folder, texts, [1])[1] > 0
+    assert estimate_s(network, folder, texts, [1], engine)[1] > 0
