@@ -1,6 +1,6 @@
 """Plans drawn projects of torch networks without a `precision` and with each one, and counts the cheaper plans.
 
-    python -m benchmarks.planning.precisions --projects 12
+    python -m benchmarks.planning.precisions --projects 8
 
 The networks are small, so that a CPU runs them quickly. Their operations are counted as those of much larger ones.
 """
@@ -113,7 +113,7 @@ def slow_call(_call: object) -> CallTime:
 def main() -> None:
     """Print each project's invoices, and the number of projects in which a written precision is cheaper."""
     parser = argparse.ArgumentParser(description=__doc__)
-    parser.add_argument("--projects", type=int, default=12)
+    parser.add_argument("--projects", type=int, default=8)
     parser.add_argument("--first-seed", type=int, default=0)
     arguments = parser.parse_args()
 
