@@ -151,6 +151,23 @@ def test_an_upgrade_keeps_a_certificate_that_float16_would_fail(tmp_path, monkey
     assert not any(served(after).values())
 
 
+def test_an_upgrade_keeps_the_certificate_of_a_pasted_cascade(tmp_path, monkeypatch):
+    monkeypatch.setattr(precisions, "CHANCE_CHANGES", 100)
+    monkeypatch.setattr("coe.cascade.certify.ROUNDED_REFERENCE_SHARE", 1 - 1e-14)  # its failure leaves no level
+    small = RESNET.model_copy(update={"flops": 1e8, "activations": 1e6})
+    monkeypatch.setattr(TorchRunner, "work", lambda runner, _: RESNET if runner._member.name == "net" else small)
+    models = {"first": scaled(offset=2000.0), "net": scaled(offset=2000.0)}
+    with monkeypatch.context() as earlier:
+        earlier.setattr(precisions.Precisions, "chosen", {})
+        earlier.setattr("coe.project.cache.release_id", lambda: "earlier")
+        before = project(tmp_path, SIGN, "2000/s", models=models).plan().cascade.unmonitored
+
+    after = project(tmp_path, SIGN, "2000/s", models=models, cascade=["first"]).plan().cascade
+
+    assert before.members == ("first",)
+    assert after.certificate == before.certificate
+
+
 def timing(precision, seconds):
     facts = {"origin": "imported", "source": "a table", "date": "2026-12-01", "memory_gib": 0.1}
     timings = (BatchTiming(batch_size=64, latency_p50_s=seconds, latency_p99_s=seconds),)

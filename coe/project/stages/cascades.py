@@ -643,7 +643,7 @@ class Cascades:
         # A cascade may have been pasted before half precision was tested, and then keeps its certificate without it.
         def certified() -> Iterator[Cascade]:
             yield from self._test_all(fronts, front, looks, name)
-            if self._rounding_of(front).precisions(self._predictions.table().members) and front.method != "written":
+            if self._rounding_of(front).precisions(self._predictions.table().members):
                 yield from self._test_all(fronts, front, looks, f"{name}-unrounded", allows_half=False)
 
         for cascade in certified():
