@@ -76,7 +76,7 @@ def test_predict_gives_the_certified_answers_and_calls_the_large_model_only_for_
     ask = Checked.ask
 
     def count(runner, batch):
-        rows[runner._member] += len(batch)
+        rows[runner.name] += len(batch)
         return ask(runner, batch)
 
     monkeypatch.setattr(Checked, "ask", count)
