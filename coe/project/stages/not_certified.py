@@ -8,7 +8,7 @@ from decimal import ROUND_CEILING, Context
 from coe.cascade.certify import initial_levels
 from coe.cascade.counts import PairedCounts, class_losses, class_passes
 from coe.cascade.evaluate import collapsed_class, recall_by_class, route
-from coe.cascade.rounding import Rounding
+from coe.cascade.rounding import NO_ROUNDING, Rounding
 from coe.errors import CannotCertify
 from coe.types import Cascade, Front, IntArray
 from coe.types.cascades import points
@@ -36,7 +36,7 @@ def explain_failure(
     front: Front,
     reference: Cascade,
     sample: PredictionTable,
-    rounding: Rounding,
+    rounding: Rounding = NO_ROUNDING,
     *,
     find_limit: Callable[[float], float | None],
     is_label_free: bool,
