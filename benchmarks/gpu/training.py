@@ -19,7 +19,7 @@ MAX_TRAINING_TOKENS = 64
 
 @dataclass(frozen=True)
 class Recipe:
-    """How one model is trained. `base` is a name on the Hugging Face Hub, or a folder."""
+    """The training settings of one model. `base` is a name on the Hugging Face Hub, or a folder."""
 
     base: str
     steps: int

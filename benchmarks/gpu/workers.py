@@ -39,7 +39,7 @@ Timer = Callable[[str, int, float], float | None]
 
 @dataclass(frozen=True)
 class Settings:
-    """What all workers have in common.
+    """The settings that all workers share.
 
     Attributes:
         models: The parent of the networks' folders.

@@ -81,7 +81,7 @@ class PassCosts(NamedTuple):
 
 
 class GraphUse(FrozenModel):
-    """How a model would use CUDA graphs, as far as a machine without a GPU can tell.
+    """A model's CUDA graph buckets and passes, as determined on a machine without a GPU.
 
     Attributes:
         buckets: The shapes that it can capture. None if it runs eagerly.
