@@ -47,9 +47,6 @@ FIRST_CANDIDATE_SHARE = 0.7
 The search's preferred candidate gets the rest, so that it can pass even if an earlier one fails.
 """
 
-ROUNDED_REFERENCE_SHARE = 0.5
-"""The share of the level for the reference model alone in half precision. If it passes, the candidates inherit it."""
-
 _MAX_PATH_PROPOSALS = 4
 
 
@@ -167,7 +164,14 @@ def certify_all(
     testable = [] if few_groups or scarce else cascades
     if testable:
         looks = looks.asking(attempt)
-    tests = _run_tests(front, testable, sample, level, rounding)
+
+    # The reference model in half precision borrows the next attempt's level, and spends it only if it fails.
+    next_level = front.delta * looks.part_after(attempt)
+    half_reference = _test_half_reference(front, sample, next_level, rounding)
+    if half_reference is not None and not half_reference.passed:
+        looks = looks.asking(attempt_fingerprint([], sample, guarantee))
+
+    tests = _run_tests(front, testable, sample, level, rounding, half_reference)
     outcomes = tests.candidates
     passed = [_TestedPoint(point, outcome) for point, outcome in zip(points, outcomes, strict=False) if outcome.passed]
 
@@ -184,42 +188,57 @@ def certify_all(
     return tuple(_certified_cascade(front, proposal, sample, looks, obstacles, tests) for proposal in proposals)
 
 
+def _offers_half_reference(front: Front, rounding: Rounding) -> bool:
+    return may_serve_reference_alone(front) and bool(rounding.precisions([front.reference]))
+
+
+def _test_half_reference(front: Front, sample: PredictionTable, level: float, rounding: Rounding) -> Outcome | None:
+    """Test the reference model alone in half precision. Return None if that is no option, or the rows are too few."""
+    if not _offers_half_reference(front, rounding):
+        return None
+
+    guarantee = Guarantee.from_front(front)
+    if not guarantee.test(reference_answers(sample, front.reference), sample, level).passed:
+        return None
+    return guarantee.test(rounding.reliable_answers(front.alone.cascade, sample), sample, level)
+
+
 def _run_tests(
-    front: Front, cascades: Sequence[Cascade], sample: PredictionTable, level: float, rounding: Rounding
+    front: Front,
+    cascades: Sequence[Cascade],
+    sample: PredictionTable,
+    level: float,
+    rounding: Rounding,
+    half_reference: Outcome | None,
 ) -> _Tests:
     """Test the cascades with their rounding, or else in the models' own precisions. All tests share one level.
 
-    The order is fixed: the rounded reference model alone, and then each candidate without and with its rounding. The
-    second of these two tests is never easier, so the first matters only where a sequence ends.
+    The order is fixed: each candidate without its rounding, and then with it. The second test is never easier, so the
+    first matters only where a sequence ends. If any candidate would pass without half precision, one still does.
     """
     guarantee = Guarantee.from_front(front)
-    unrounded = rounding.without_half_precision()
+    levels = initial_levels(front, level)
     lossless = guarantee.reference_outcome(sample, level)
+    own = rounding.without_half_precision()
 
-    def test_unrounded(level: float, *, inherits: bool = True) -> _Tests:
-        levels = initial_levels(front, level)
-        return _Tests(lossless, fallback_procedure(cascades, sample, guarantee, levels, unrounded, inherits), unrounded)
+    has_half_precision = any(run.precision for run in rounding.reruns)
+    lacks_rows = half_reference is None and _offers_half_reference(front, rounding)
+    if lacks_rows or not has_half_precision:
+        return _Tests(lossless, fallback_procedure(cascades, sample, guarantee, levels, own), own)
 
-    if not any(run.precision for run in rounding.reruns):
-        return test_unrounded(level)
-
-    reference = lossless
-    if may_serve_reference_alone(front) and rounding.precisions([front.reference]):
-        own_level = ROUNDED_REFERENCE_SHARE * level
-        if not guarantee.test(reference_answers(sample, front.reference), sample, own_level).passed:  # too few rows
-            return test_unrounded(level)
-
-        reference = guarantee.test(rounding.reliable_answers(front.alone.cascade, sample), sample, own_level)
-        if not reference.passed:
-            return test_unrounded(level - own_level)
-
-    outcomes = fallback_procedure(cascades, sample, guarantee, initial_levels(front, level), rounding)
-    rounded = _Tests(reference, outcomes, rounding)
-    if rounded.has_passed:
+    outcomes = fallback_procedure(cascades, sample, guarantee, levels, rounding)
+    rounded = _Tests(half_reference or lossless, outcomes, rounding)
+    if rounded.reference.passed and rounded.has_passed:
         return rounded
 
-    safest = test_unrounded(level, inherits=False)
-    return safest if safest.has_passed or not may_serve_reference_alone(front) else rounded
+    own_outcomes = [
+        guarantee.test(own.reliable_answers(cascade, sample), sample, outcome.level)
+        for cascade, outcome in zip(cascades, outcomes, strict=False)
+    ]
+    unrounded = _Tests(lossless, own_outcomes, own)
+
+    is_only_reference_rounded = may_serve_reference_alone(front) and rounded.reference.passed
+    return rounded if is_only_reference_rounded and not unrounded.has_passed else unrounded
 
 
 def may_serve_reference_alone(front: Front) -> bool:
@@ -258,12 +277,11 @@ def fallback_procedure(
     guarantee: Guarantee,
     levels: Sequence[float],
     rounding: Rounding = NO_ROUNDING,
-    inherits: bool = True,
 ) -> list[Outcome]:
     """Test cascades in order, controlling the family-wise error rate at the sum of `levels` (Wiens 2003).
 
     Each cascade is tested at its initial level, plus the level of its predecessor's test if that one passed. With the
-    whole level on the first cascade, this is fixed-sequence testing. Without `inherits`, each has only its own level.
+    whole level on the first cascade, this is fixed-sequence testing.
 
     Returns:
         The outcomes in order. The list ends early if no level is left for the remaining cascades.
@@ -277,7 +295,7 @@ def fallback_procedure(
 
         outcome = guarantee.test(rounding.reliable_answers(cascade, sample), sample, level)
         outcomes.append(outcome)
-        inherited_level = level if outcome.passed and inherits else 0.0
+        inherited_level = level if outcome.passed else 0.0
 
     return outcomes
 

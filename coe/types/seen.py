@@ -100,6 +100,11 @@ class Looks(FrozenModel):
         number = 1 + (self.questions.index(question) if question in self.questions else len(self.questions))
         return part_of_delta(number)
 
+    def part_after(self, question: str) -> float:
+        """Return the part of delta that follows a question's own, or the next free one if it has not been asked."""
+        asked = self.questions.index(question) + 1 if question in self.questions else len(self.questions)
+        return part_of_delta(asked + 1)
+
 
 class UsedSample(FrozenModel):
     """A certification sample, with the entries of `Looks.questions` that were tested on it."""

@@ -1,6 +1,8 @@
 """Certificates that cover other precisions and devices, against a search of all mixes and against known risks."""
 
+from bisect import bisect_left
 from dataclasses import replace
+from functools import partial
 from itertools import product
 
 import numpy as np
@@ -110,6 +112,41 @@ def test_harmful_rounding_leaves_certificates_without_it(front, table, sample, h
 
     assert len(certified) > 1
     assert not any(cascade.certificate.precisions for cascade in certified)
+
+
+@pytest.mark.parametrize("wrong_rows", [0, 20, 60, 150])
+def test_only_a_failed_test_of_the_rounded_reference_spends_an_attempt(front, table, sample, wrong_rows):
+    rounding = Rounding((wrong_on(sample, "large", slice(wrong_rows)),))
+
+    first = certify_all(front, table, rounding=rounding)
+    certificate = first[-1].certificate
+
+    assert len(certificate.looks.questions) == (1 if wrong_rows <= 20 else 2)
+    assert bool(certificate.precisions) == (wrong_rows <= 20)
+    assert certify_all(front, table, certificate.looks, rounding) == first
+
+
+def test_a_later_attempt_leaves_the_rounded_reference_its_level(front, table, sample):
+    rounding = Rounding((wrong_on(sample, "large", slice(5)),))
+    first = certify_all(front, table, rounding=rounding)[-1].certificate
+
+    again = certify_all(front, table, first.looks.asking("another search"), rounding)[-1].certificate
+
+    assert again.level == first.level == pytest.approx(0.1 * front.delta)
+
+
+@pytest.mark.parametrize("harmed", ["small", "large"])
+def test_rounding_never_takes_the_last_certificate(front, table, sample, harmed):
+    rounding = Rounding((wrong_on(sample, harmed, slice(150)),))
+
+    def has_cascade(limit_per_10k, rounding):
+        stricter = front.model_copy(update={"epsilon": limit_per_10k / 10_000})
+        return len(certify_all(stricter, table, rounding=rounding)) > 1
+
+    tightest = bisect_left(range(400), True, lo=1, key=partial(has_cascade, rounding=Rounding()))
+
+    assert 1 < tightest < 400
+    assert has_cascade(tightest, rounding)
 
 
 def test_the_outputs_of_a_gpu_count_in_every_precision(front, table, sample):
