@@ -622,7 +622,7 @@ class Timings:
         real_gpus = hardware.real_gpus
 
         def upload_code(member: Member) -> str | None:
-            references = {member.name: [member.file_references]}
+            references = {member.name: [member]}
             return packages(project, "cluster", references, lambda _: None).get(member.name)
 
         errors: list[CoeError] = []
