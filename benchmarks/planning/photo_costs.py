@@ -32,7 +32,7 @@ from coe.members.profiling.estimate import core_times, profiles_on
 from coe.members.profiling.steps import with_common_step_times
 from coe.members.profiling.timing_sample import representative
 from coe.placement.request import SPLIT
-from coe.project.stages.timings import TIMING_S
+from coe.project.stages.cpu_timer import TIMING_S
 from coe.types import Cascade, Member
 from coe.types.tables import PredictionTable
 from coe.types.workloads import Payload

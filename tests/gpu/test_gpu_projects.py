@@ -23,7 +23,7 @@ from coe.members.profiling.importers import import_profiles
 from coe.members.profiling.importers.options import ProfileOptions
 from coe.members.runners.torch_runner import TorchRunner
 from coe.opening import kind_of
-from coe.project.stages import timings
+from coe.project.stages import cpu_timer
 from coe.types import Profiles
 from tests.gpu.gpu_case import project
 
@@ -35,7 +35,7 @@ RESNET = Work(calls=175, weights=25.6e6, flops=8.2e9, activations=80e6, peak_act
 
 @pytest.fixture(autouse=True)
 def _quick(tmp_path: Path, monkeypatch: pytest.MonkeyPatch) -> None:
-    monkeypatch.setattr(timings, "TIMING_S", 0.01)
+    monkeypatch.setattr(cpu_timer, "TIMING_S", 0.01)
     monkeypatch.setattr(estimate, "forget_caches", lambda: bool)
     monkeypatch.setenv("XDG_CACHE_HOME", str(tmp_path / ".cache"))
 
@@ -105,8 +105,8 @@ def test_an_earlier_releases_counts_are_replaced_and_its_times_kept(tmp_path, mo
 
     with monkeypatch.context() as earlier:
         as_large_as_resnet(earlier)
-        earlier.setattr(timings, "core_times", as_before)
-        earlier.setattr(timings.CpuTimer, "_recounted", lambda _, times, *__, **___: times)
+        earlier.setattr(cpu_timer, "core_times", as_before)
+        earlier.setattr(cpu_timer.CpuTimer, "_recounted", lambda _, times, *__, **___: times)
         before = project(tmp_path, SIGN).profiles()
 
     after = coe.open(tmp_path).profiles()

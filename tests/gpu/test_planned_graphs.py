@@ -12,7 +12,7 @@ from coe.cost.machines import offers
 from coe.members.hub.lengths import bucket_groups
 from coe.members.profiling import estimate
 from coe.members.runners.torch_runner import TorchRunner
-from coe.project.stages import timings
+from coe.project.stages import cpu_timer
 from coe.types.shapes import Buckets, GraphUse, PassCosts, Shape
 from coe.types.variants import Variant
 from tests.gpu.gpu_case import project
@@ -92,11 +92,11 @@ def test_stored_times_gain_their_graphs_without_being_measured_again(tmp_path, m
 
     monkeypatch.setattr(TorchRunner, "work", lambda *_: SMALL)
     with monkeypatch.context() as earlier:
-        earlier.setattr(timings, "core_times", untested)
-        earlier.setattr(timings, "lacks_graph_test", lambda _: False)
+        earlier.setattr(cpu_timer, "core_times", untested)
+        earlier.setattr(cpu_timer, "lacks_graph_test", lambda _: False)
         before = project(tmp_path, {"torch": "gpu_nets:Sign", "engine": "cuda_graphs"}).profiles().find("net", "T4")
 
-    monkeypatch.setattr(timings, "core_times", None)
+    monkeypatch.setattr(cpu_timer, "core_times", None)
     after = coe.open(tmp_path).profiles().find("net", "T4")
 
     assert ("CUDA graphs" in before.source, "CUDA graphs" in after.source) == (False, True)

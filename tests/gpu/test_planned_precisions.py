@@ -12,7 +12,7 @@ from coe.io.storage import files
 from coe.members.base import BatchReply
 from coe.members.profiling import estimate, stopwatch
 from coe.members.runners.torch_runner import TorchRunner
-from coe.project.stages import precisions, timings
+from coe.project.stages import cpu_timer, precisions, timings
 from coe.types import BatchTiming, Profile, Profiles
 from tests.gpu.gpu_case import project
 
@@ -42,7 +42,7 @@ class OnlyFloat32(Scaled):
 
 @pytest.fixture(autouse=True)
 def _as_large_as_resnet(tmp_path, monkeypatch):
-    monkeypatch.setattr(timings, "TIMING_S", 0.01)
+    monkeypatch.setattr(cpu_timer, "TIMING_S", 0.01)
     monkeypatch.setattr(estimate, "forget_caches", lambda: bool)
     monkeypatch.setattr(estimate, "time_call", lambda _: stopwatch.CallTime(1.0))
     monkeypatch.setattr(TorchRunner, "work", lambda *_: RESNET)
@@ -153,7 +153,6 @@ def test_an_upgrade_keeps_a_certificate_that_float16_would_fail(tmp_path, monkey
 
 def test_an_upgrade_keeps_the_certificate_of_a_pasted_cascade(tmp_path, monkeypatch):
     monkeypatch.setattr(precisions, "CHANCE_CHANGES", 100)
-    monkeypatch.setattr("coe.cascade.certify.ROUNDED_REFERENCE_SHARE", 1 - 1e-14)  # its failure leaves no level
     small = RESNET.model_copy(update={"flops": 1e8, "activations": 1e6})
     monkeypatch.setattr(TorchRunner, "work", lambda runner, _: RESNET if runner._member.name == "net" else small)
     models = {"first": scaled(offset=2000.0), "net": scaled(offset=2000.0)}
@@ -232,13 +231,13 @@ def test_a_measurement_in_float32_does_not_count_for_float16(tmp_path, monkeypat
 @pytest.mark.parametrize(("wrong_rows", "precision"), [(3, "float16"), (60, None)])
 def test_the_outputs_of_a_gpu_decide(tmp_path, monkeypatch, wrong_rows, precision):
     opened = project(tmp_path, SIGN, "500/s")
-    looks = opened.plan().cascade.certificate.looks
+    assert opened.plan().cascade.certificate.looks.questions == ()
 
     check = measure(opened, monkeypatch, wrong_rows).check()
 
     certificate = check.plan.cascade.certificate
     assert served(check.plan) == {"net": precision}
-    assert (certificate.losses, certificate.looks) == (3 if precision else 0, looks)
+    assert (certificate.losses, len(certificate.looks.questions)) == ((3, 0) if precision else (0, 1))
     changes = [note for note in check.notes if note.code == "gpu_changes_decisions"]
     assert ["The certificate counts them as wrong." in note for note in changes] == [True] * bool(precision)
 

@@ -14,7 +14,7 @@ from unittest import mock
 from coe.members.profiling.estimate import core_times
 from coe.members.profiling.hosted import profile_hosted
 from coe.members.profiling.stopwatch import CallTime
-from coe.project.stages import timings
+from coe.project.stages import cpu_timer, timings
 from coe.scoring.jobs import pilot
 from coe.scoring.jobs.backends import Backends
 
@@ -29,7 +29,7 @@ def fixed_measurements() -> Iterator[None]:
     """Fix the models' startup times and memory, a hosted model's latency, and the times in a job's pilot sample."""
     hosted_clock = partial(next, count(step=HOSTED_LATENCY_S))
     with (
-        mock.patch.object(timings, "core_times", _fixed_core_times),
+        mock.patch.object(cpu_timer, "core_times", _fixed_core_times),
         mock.patch.object(timings, "profile_hosted", partial(profile_hosted, clock=hosted_clock)),
         mock.patch.object(pilot, "time_call", _fixed_read_time),
         mock.patch.object(Backends, "_local_row_s", _fixed_row_s),

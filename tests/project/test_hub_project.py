@@ -56,7 +56,7 @@ def test_check_compares_with_the_pipeline_and_replicas_with_stored_outputs(
 ) -> None:
     """The data lack the class b, which the service answers all the same."""
     probs = labelled(tmp_path, ("a", None, "c"))
-    monkeypatch.setattr("coe.project.stages.timings.TIMING_S", 0.1)
+    monkeypatch.setattr("coe.project.stages.cpu_timer.TIMING_S", 0.1)
     for _ in range(2):
         check = project(tmp_path, "m: m").check()
         assert "m matches its pipeline on 20 rows" in check.details()
@@ -164,8 +164,8 @@ def test_the_baseline_is_priced_in_torch_and_gpus_from_counted_operations(tmp_pa
         steady = {"wait_s": None, "slowest": None, "host_share": 0.0}
         return measured[member.name].model_copy(update={"seconds": seconds, "network_share": speedup, **steady})
 
-    monkeypatch.setattr("coe.project.stages.timings.TIMING_S", 0.0)
-    monkeypatch.setattr("coe.project.stages.timings.core_times", time_with_fast_engine)
+    monkeypatch.setattr("coe.project.stages.cpu_timer.TIMING_S", 0.0)
+    monkeypatch.setattr("coe.project.stages.cpu_timer.core_times", time_with_fast_engine)
     (tmp_path / "coe.yaml").write_text(
         "models: {m: m}\ndata: data.csv\nmachines: [aws/c7i.large, {aws/g4dn.xlarge: 100}]\nstudents: []\n"
         "promise: {accuracy: within 5% of best, p99: 2 s, load: 400/s}"

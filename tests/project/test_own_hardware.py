@@ -15,7 +15,7 @@ import coe
 from coe.cost.estimate import CoreTimes
 from coe.errors import InvalidInput
 from coe.members.code import fingerprint
-from coe.project.stages import timings
+from coe.project.stages import cpu_timer
 from coe.types import BatchTiming, Profile, Profiles
 from tests.support.nvidia_smi import install_gpus
 
@@ -43,7 +43,7 @@ def fixed_core_times(monkeypatch):
             member=member.name, seconds=seconds, memory_gib=1, load_s=0, uses_gpu=False, machine="a CPU", code=code
         )
 
-    monkeypatch.setattr(timings, "core_times", core_times)
+    monkeypatch.setattr(cpu_timer, "core_times", core_times)
 
 
 def open_project(folder, keys, models=("large",)):

@@ -9,7 +9,7 @@ from coe.scoring.source import TableSource
 
 
 def test_job_on_a_cluster_profiles_a_student_that_the_project_does_not_have(starter, tmp_path, monkeypatch):
-    monkeypatch.setattr("coe.project.stages.timings.TIMING_S", 0.01)
+    monkeypatch.setattr("coe.project.stages.cpu_timer.TIMING_S", 0.01)
     folder = shutil.copytree(starter, tmp_path / "project")
     options = ScoreOptions(differs="2% from large", deadline_s=3600.0)
     project = ScoringProject(coe.open(folder), TableSource(str(folder / "points.csv")), options)

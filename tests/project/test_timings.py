@@ -18,7 +18,7 @@ from coe.errors import Infeasible
 from coe.io.storage import files
 from coe.members.code import fingerprint
 from coe.members.profiling.timing_sample import lengths
-from coe.project.stages import timings
+from coe.project.stages import cpu_timer, timings
 from coe.types import BatchTiming, Member, Pool, Profile, Profiles
 from coe.types.runner_traits import TRAITS
 from coe.types.sizes import WorkBySize
@@ -76,7 +76,7 @@ def runs(monkeypatch: pytest.MonkeyPatch) -> list[str]:
         facts = {"memory_gib": 0, "load_s": 0, "uses_gpu": False, "machine": "a CPU", "by_size": WorkBySize()}
         return CoreTimes(member=member.name, seconds=seconds, code=code, **facts)
 
-    monkeypatch.setattr(timings, "core_times", core_times)
+    monkeypatch.setattr(cpu_timer, "core_times", core_times)
     return names
 
 

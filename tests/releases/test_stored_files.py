@@ -97,7 +97,7 @@ def test_an_upgrade_that_confirms_the_timings_asks_no_labels_again(
         seconds = {size: 1.1 * s for size, s in stored[member.name].seconds.items()}
         return stored[member.name].model_copy(update={"seconds": seconds})
 
-    monkeypatch.setattr("coe.project.stages.timings.core_times", a_little_slower)
+    monkeypatch.setattr("coe.project.stages.cpu_timer.core_times", a_little_slower)
     now = points.plan()
     assert coe.read(points.cache.path("looks.yaml")) == before
     assert now.cascade.members == planned.cascade.members

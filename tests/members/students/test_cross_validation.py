@@ -11,7 +11,7 @@ import coe
 from coe.deploy.up import check_samples
 from coe.members.students.ngrams import Ngrams, fit_ngrams
 from coe.members.students.recipe import Targets
-from coe.project.stages import row_outputs, timings
+from coe.project.stages import cpu_timer, row_outputs
 from coe.project.stages.error_budget import recorded_attempts
 
 pytestmark = pytest.mark.slow
@@ -28,7 +28,7 @@ def large(x):
 @pytest.fixture
 def project(tmp_path, monkeypatch):
     """A third of the answers are arbitrary, but each text has a word of its own, by which a student can memorize it."""
-    monkeypatch.setattr(timings, "TIMING_S", 0.05)
+    monkeypatch.setattr(cpu_timer, "TIMING_S", 0.05)
     rng = np.random.default_rng(0)
     own_words = ["".join(letters) for letters in rng.choice(list("bcfhjklmnpqrstvwxz"), (600, 12))]
     texts = [f"{kind} {word}" for kind, word in zip(rng.choice(["good", "dull", "odd"], 600), own_words, strict=True)]

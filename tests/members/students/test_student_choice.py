@@ -17,7 +17,7 @@ from coe.errors import InvalidInput, Unavailable
 from coe.members.hub.source import Source
 from coe.members.students import training
 from coe.members.students.pretrained import DINO, E5, T5, PretrainedEncoder
-from coe.project.stages import timings
+from coe.project.stages import cpu_timer
 from coe.types import Member
 from tests.members.hub_case import downloaded, own_cache  # noqa: F401
 from tests.support.tiny_t5 import tiny_t5
@@ -80,7 +80,7 @@ def project(tmp_path, encoders, monkeypatch):
 
     monkeypatch.setattr(PretrainedEncoder, "download", download)
     monkeypatch.setattr(training, "RECIPES", [r for r in training.RECIPES if r.name not in ("minilm", "kernel")])
-    monkeypatch.setattr(timings, "TIMING_S", 0.05)
+    monkeypatch.setattr(cpu_timer, "TIMING_S", 0.05)
 
     folder = tmp_path / "shop"
     folder.mkdir()
