@@ -16,7 +16,7 @@ from coe.cascade.borderline import Ladder, borderline_cascades, certify_ladder, 
 from coe.cascade.counts import PairedCounts
 from coe.cascade.evaluate import route
 from coe.cascade.search import search
-from coe.router.credit import Credit, answers_early
+from coe.router.credit import Credit, can_afford, count_answer
 from coe.types import Cascade, Claim, Looks
 from coe.types.loads import LoadCurve
 from coe.types.tables import PredictionTable
@@ -70,7 +70,12 @@ def _risk(cascade: Cascade, table: PredictionTable, claim: Claim) -> float:
 def _used_at_an_endless_peak(cascade: Cascade) -> float:
     assert cascade.borderline is not None
     credit = Credit(cascade.borderline.credit)
-    return sum(answers_early(credit, True) for _ in range(_QUERIES)) / _QUERIES
+    early = 0
+    for _ in range(_QUERIES):
+        is_early = can_afford(credit)
+        count_answer(credit, is_early)
+        early += is_early
+    return early / _QUERIES
 
 
 def _without_margins(ladder: Ladder, sample: PredictionTable, claim: Claim) -> Ladder:

@@ -54,7 +54,7 @@ def _answers_and_audits(cascade: Cascade, sample: PredictionTable) -> tuple[IntA
 
     routing = route(cascade, sample)
     answers, tiers = routing.answer, routing.tier
-    if cascade.borderline is not None:  # audits judge the mixture that uses the whole credit
+    if cascade.borderline is not None:  # the mean over time, if the whole credit is used
         strict = route(cascade.off_peak, sample)
         is_loose = evenly_chosen(len(sample), cascade.borderline.credit)
         answers, tiers = np.where(is_loose, answers, strict.answer), np.where(is_loose, tiers, strict.tier)

@@ -14,9 +14,7 @@ Further batches then run beside it while a replica stays idle, unless that would
 
 Audits are skipped while the last tier is scaled to zero, since they are not worth a node of their own.
 
-With `at_peak`, audits judge the certified mixture, which does not depend on the load: each borderline query counts as
-an early answer with the probability of the credit, whether or not it was one. One that has escalated is audited like
-any other, although its result is known. At a peak, those results would otherwise outrun the rest, and raise an alert.
+Audits sample the answers that clients got. With `at_peak`, a borderline query counts only if its tier has accepted it.
 
 An audit calls only the last tier's own members. It has no carried votes, since an early answer did not wait for them.
 
@@ -88,7 +86,9 @@ class AuditQueue:
         self.controller: GateController | None = None
         """None unless `tighten` is on."""
         if sampler.audits.tighten:
-            self.controller = GateController(sampler.alarm_above, sampler.rng, self._record_withheld_percent)
+            self.controller = GateController(
+                sampler.alarm_above, sampler.rng, self._record_withheld_percent, sampler.borderline_allowance
+            )
 
     @property
     def is_withholding(self) -> bool:
@@ -109,18 +109,13 @@ class AuditQueue:
         if answer.status != "ok":
             return
         if self.controller is not None:
-            self.controller.count_answer()
+            self.controller.count_answer(has_used_credit=answer.borderline == "answered")
 
         early_answer = query.withheld_answer or answer
         is_early = early_answer.tier != self._last_tier.number
         is_escalated = answer.tier == self._last_tier.number
-        if query.borderline_answer is not None:
-            early_answer = query.borderline_answer
-            is_early = self.sampler.draw_borderline()
 
-        is_compared = is_early and query.borderline_answer is not None
-        has_recall = is_escalated and not is_compared
-        recalled = self.sampler.recall.of_escalated(answer, query.deciding_votes) if has_recall else ()
+        recalled = self.sampler.recall.of_escalated(answer, query.deciding_votes) if is_escalated else ()
         if not (is_early or recalled) or not self.sampler.draw():
             return
 
@@ -133,7 +128,7 @@ class AuditQueue:
         audit = Query(query.query_id, query.item, now_s, now_s, query.result, audited_answer=early_answer)
         audit.length = query.length
         audit.decoding_s = query.decoding_s
-        audit.early_votes = query.early_votes if is_compared else query.deciding_votes
+        audit.early_votes = query.deciding_votes
         self._set_weight(audit, 1)
 
         if query.withheld_answer is not None:

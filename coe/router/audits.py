@@ -38,8 +38,8 @@ A query may have to wait for that batch, and a call that exceeds the SLO counts 
 """
 HALVING_AUDITS = 10
 """The audit probability halves for each this many audits of backlog, or with `tighten` of overdraft."""
-MAX_CLASS_THRESHOLD = 0.99
-"""The alert threshold of a class of which the cascade missed nearly all when it was certified."""
+MAX_THRESHOLD = 0.99
+"""The alert threshold if nearly all answers, or nearly all of a class, may have differed on the certification rows."""
 ROUNDING_TOLERANCE = 1e-9
 """The floating-point error that a reservation tolerates, as a fraction of the budget's capacity."""
 
@@ -109,6 +109,7 @@ class AuditSampler:
 
         self.audits = audits
         self.alarm_above = alert_threshold(audits, plan.cascade)
+        self.borderline_allowance = _borderline_allowance(plan.cascade, self.alarm_above)
         self.usd_per_audit = usd_per_audit(plan)
 
         thresholds = _indexed_class_thresholds(audits, plan)
@@ -150,16 +151,12 @@ class AuditSampler:
             self.alarm_above,
             withheld_percent=withheld_percent,
             class_thresholds=self._class_thresholds,
+            follows_peaks=self._plan.cascade.borderline is not None,
         )
 
     def draw(self) -> bool:
         """Decide at random whether to audit the next early answer."""
         return bool(self.rng.random() < self.audits.share)
-
-    def draw_borderline(self) -> bool:
-        """Decide at random whether the next borderline query counts as an early answer."""
-        borderline = self._plan.cascade.borderline
-        return borderline is not None and bool(self.rng.random() < borderline.credit)
 
     def affordable_fraction(self, now_s: float) -> float:
         """Return the factor on the audit probability that brings the spending back to the budget, for `tighten`."""
@@ -272,6 +269,25 @@ def audits_can_refute(cascade: Cascade) -> bool:
     return certificate is not None and certificate.claim == "disagreement" and certified_rate(cascade) is not None
 
 
+def peak_factor(cascade: Cascade) -> float:
+    """Return the multiple of the alert thresholds that applies while every borderline query is answered early."""
+    borderline = cascade.borderline
+    if borderline is None or not borderline.credit:
+        return 1.0
+
+    if cascade.certificate is not None and audits_can_refute(cascade):
+        return borderline.peak_epsilon / cascade.certificate.epsilon
+    # A measured threshold covers the credit's share of the borderline queries, which may be all that differ.
+    return 1 / borderline.credit
+
+
+def _borderline_allowance(cascade: Cascade, threshold: float) -> float:
+    """Return the differing answers beyond the threshold that the limit at the peak allows per borderline answer."""
+    if cascade.borderline is None or not cascade.borderline.share:
+        return 0.0
+    return (peak_factor(cascade) - 1) * threshold / cascade.borderline.share
+
+
 def audit_dependence(cascade: Cascade, share: float) -> float:
     """Return how many audits count as one independent observation: those of the certificate's largest group."""
     certificate = cascade.certificate
@@ -310,7 +326,7 @@ def _class_thresholds(plan: Plan, predictions: PredictionTable, delta: float) ->
         return limits
 
     measured = missed_shares(plan.cascade, predictions.split(certificate.split), limits, delta)
-    return {name: max(limit, min(measured[name], MAX_CLASS_THRESHOLD)) for name, limit in limits.items()}
+    return {name: max(limit, min(measured[name], MAX_THRESHOLD)) for name, limit in limits.items()}
 
 
 def _indexed_class_thresholds(audits: Audits, plan: Plan) -> list[tuple[int, str, float]]:
@@ -334,7 +350,7 @@ def measured_threshold(cascade: Cascade, predictions: PredictionTable, delta: fl
 
     if tighten and upper_bound < TARGET_FRACTION:
         return upper_bound / TARGET_FRACTION
-    return upper_bound
+    return min(upper_bound, MAX_THRESHOLD)
 
 
 def alert_threshold(audits: Audits, cascade: Cascade) -> float:

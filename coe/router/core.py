@@ -42,7 +42,7 @@ from coe.router.audits import AuditSampler
 from coe.router.circuit_breaker import earliest_retry_s
 from coe.router.cold_start import ColdStart
 from coe.router.context import RouterContext
-from coe.router.credit import Credit, answers_early
+from coe.router.credit import Credit, can_afford, count_answer
 from coe.router.diagnosis import Diagnosis
 from coe.router.outages import OutageDetector
 from coe.router.queries import (
@@ -71,6 +71,7 @@ from coe.types.causes import (
     QUEUE_FULL,
     Cause,
 )
+from coe.types.decisions import TEST_SIDE
 from coe.types.records import Answer, BatchRun
 from coe.types.tables import Decision
 from coe.types.votes import ESCALATED, OVERRULED
@@ -106,12 +107,13 @@ class RouterCore:
 
         self._context = context
         self._cascade = cascade
-        self.credit = None if cascade.borderline is None else Credit(cascade.borderline.credit)
+        credit_share = 0.0 if cascade.borderline is None else cascade.borderline.credit
+        self.credit = Credit(credit_share)
+        self._test_credit = Credit(credit_share)
         self.outages = OutageDetector(cascade, context.outages)
         self.diagnosis = Diagnosis(cascade, context.latency_s)
         self.tiers = [TierQueue(number, cascade, by_member, context, self) for number in range(len(cascade.tiers))]
-        recall = None if sampler is None else sampler.recall
-        self._shadow = None if cascade.shadow_of is None else ShadowMode(cascade, context, recall)
+        self._shadow = None if cascade.shadow_of is None else ShadowMode(cascade, context, sampler)
         self.audits = None if sampler is None else AuditQueue(sampler, self.tiers[-1], context)
         self.sample_answers: SampleAnswers | None = None
         """Set if the sample of inputs keeps the reference model's answers."""
@@ -391,12 +393,13 @@ class RouterCore:
 
     def _answers_borderline(self, query: Query, answer: Answer, escalated: int) -> bool:
         """Return whether a borderline query gets its tier's answer, given the queries that escalate before it."""
-        assert self.credit is not None
         query.borderline_answer = answer
-        query.early_votes = query.deciding_votes
+        if self.audits is not None and self.audits.is_withholding:
+            return False
+        return can_afford(self._credit_of(query)) and not self.tiers[-1].has_headroom_after(escalated)
 
-        is_tightened = self.audits is not None and self.audits.is_withholding
-        return answers_early(self.credit, not is_tightened and not self.tiers[-1].has_headroom_after(escalated))
+    def _credit_of(self, query: Query) -> Credit:
+        return self._test_credit if query.is_test else self.credit
 
     def _withhold(self, query: Query, answer: Answer) -> None:
         """Leave a query to the last tier, for `tighten`. If that has no room, the early answer becomes a fallback."""
@@ -503,8 +506,10 @@ class RouterCore:
                 answer = answer._replace(cause=LATE + cause.code)
 
         answer = self._explained(query, answer)
-        is_uncompared = query.is_test and self._shadow is not None
-        self._context.record(answer._replace(side="test") if is_uncompared else answer)
+        if answer.borderline and answer.status == "ok":
+            count_answer(self._credit_of(query), answer.borderline == "answered")
+
+        self._context.record(answer._replace(side=TEST_SIDE) if query.is_test else answer)
         if self._context.listener is not None:
             self._context.listener.on_finish(query, answer)
         if not query.result.done():

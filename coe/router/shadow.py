@@ -5,38 +5,32 @@ that the cascade would have given without that model, or against it, is recorded
 
 If the reference model fails, the cascade's answer is a fallback like any other.
 
-With a live share, a hash of each query's ID decides whether it gets the cascade's answer instead. A larger share keeps
-the IDs of a smaller one. The other queries are a random sample, so their comparisons stand for all.
+With a live share, a random draw decides whether a query gets the cascade's answer instead. Nothing that a client sends
+affects it. So the share holds, and the other queries are a random sample whose comparisons stand for all.
 """
 
 from __future__ import annotations
 
-import hashlib
 from collections.abc import Iterable
 
+import numpy as np
+
+from coe.router.audits import AuditSampler
 from coe.router.context import RouterContext
 from coe.router.queries import Query, VoteRow
-from coe.router.recall_audits import RecallAudits
 from coe.types import MISSING_VOTE, Cascade
 from coe.types.records import Answer, Audit
 from coe.types.votes import OVERRULED
-
-_HASH_BYTES = 8
-
-
-def is_live(query_id: str, live_share: float) -> bool:
-    """Return whether the query with this ID gets the cascade's answer."""
-    digest = hashlib.blake2b(query_id.encode(errors="replace"), digest_size=_HASH_BYTES).digest()
-    return bool(int.from_bytes(digest) < live_share * 256**_HASH_BYTES)
 
 
 class ShadowMode:
     """Replaces the answers of a cascade whose `shadow_of` is set."""
 
-    def __init__(self, cascade: Cascade, context: RouterContext, recall: RecallAudits | None = None) -> None:
+    def __init__(self, cascade: Cascade, context: RouterContext, sampler: AuditSampler | None = None) -> None:
         assert cascade.shadow_of is not None
         self._context = context
-        self._recall = recall
+        self._recall = None if sampler is None else sampler.recall
+        self._rng = np.random.default_rng(0) if sampler is None else sampler.rng
         self._reference = cascade.shadow_of
         self._tier = cascade.tier_of(self._reference)
         self._voter = cascade.voters(self._tier).index(self._reference)
@@ -45,7 +39,7 @@ class ShadowMode:
     def assign_sides(self, queries: Iterable[Query]) -> None:
         """Decide for each new query whose answer it gets."""
         for query in queries:
-            query.is_shadowed = not (self._live_share and is_live(query.query_id, self._live_share))
+            query.is_shadowed = not self._live_share or self._rng.random() >= self._live_share
 
     def side_of(self, query: Query) -> str:
         """Return `Answer.side`."""

@@ -19,6 +19,9 @@ answer that is drawn with probability q >= p multiplies exp(-λ p X) by 1 - q (1
 concavity, that is at most exp(-λ p c). So exp(λ p (c D - X)) is a supermartingale, and Ville's inequality gives
 c D <= X + ln(1 / δ) / (λ p).
 
+**Peaks.** With `at_peak`, a router saves the repayments that find no debt, and its borderline answers draw on them, up
+to the limit at the peak. No repayment counts twice, so the bound holds from the router's start.
+
 This module is pure: the random generator is an argument.
 
 The gates stay as certified. The drift detector also sees the withheld answers, so tightening cannot silence its alert.
@@ -98,16 +101,25 @@ class GateController:
         limit: The share of all answers that may differ from the last tier's.
         rng: Breaks ties between equal scores.
         on_change: Receives each new value of `withheld_percent`.
+        borderline_allowance: With `at_peak`, what a borderline answer adds to the limit while there are savings.
 
     Attributes:
         debt: The debt of the whole service, as far as this router knows it.
         withheld_percent: The percentage of early answers that are withheld.
     """
 
-    def __init__(self, limit: float, rng: np.random.Generator, on_change: Callable[[int], None]) -> None:
+    def __init__(
+        self,
+        limit: float,
+        rng: np.random.Generator,
+        on_change: Callable[[int], None],
+        borderline_allowance: float = 0.0,
+    ) -> None:
         self.debt = Debt()
         self.withheld_percent = 0
         self._repayment = TARGET_FRACTION * limit
+        self._borderline_repayment = TARGET_FRACTION * borderline_allowance
+        self._savings = 0.0
         self._rng = rng
         self._on_change = on_change
         self._unshared = DebtChange()
@@ -121,10 +133,16 @@ class GateController:
         quantile = self._scores[tier].add(score, self._rng.random())
         return quantile < self.withheld_percent / 100
 
-    def count_answer(self) -> None:
+    def count_answer(self, *, has_used_credit: bool = False) -> None:
         """Repay debt for a regular answer of any tier."""
-        self._unshared.answers -= self._repayment
-        self.debt.answers = max(0.0, self.debt.answers - self._repayment)
+        repayment = self._repayment
+        if self._borderline_repayment:
+            self._savings += repayment
+            repayment = min(repayment + has_used_credit * self._borderline_repayment, self._savings, self.debt.answers)
+            self._savings -= repayment
+
+        self._unshared.answers -= repayment
+        self.debt.answers = max(0.0, self.debt.answers - repayment)
         self._adjust()
 
     def count_difference(self, probability: float) -> None:

@@ -18,8 +18,9 @@ Dissent = Literal["alone", "perhaps alone", "judged", "upheld"]
 """A voter dissents *alone* if all others agree on another answer, and *perhaps alone* if the missing votes could have
 made it so. A lone dissent is *judged* if a later tier has answered, and *upheld* if that answer is the voter's."""
 
-UNCOMPARED_SIDES = ("cascade", "test")
-"""The values of `Answer.side` with which a query in shadow mode gets no second answer."""
+TEST_SIDE = "test"
+UNCOMPARED_SIDES = ("cascade", TEST_SIDE)
+"""The values of `Answer.side` with which a query never gets a second answer."""
 
 SideFigure = Literal["answers", "latency_us"]
 
@@ -35,7 +36,7 @@ def dissent_key(kind: Dissent, tier: int, voter: int) -> str:
 
 
 def borderline_key(outcome: str) -> str:
-    """Return the key of the regular answers with one value of `Answer.borderline`."""
+    """Return the key of the clients' regular answers with one value of `Answer.borderline`."""
     return f"borderline/{outcome}"
 
 
@@ -65,7 +66,7 @@ def add_decisions(counts: Counter[str], answer: Answer) -> None:
     if answer.status != "ok":
         return
 
-    if answer.borderline:
+    if answer.borderline and answer.side != TEST_SIDE:
         counts[borderline_key(answer.borderline)] += 1
     if answer.side:
         counts[side_key(answer.side, "answers")] += 1

@@ -66,8 +66,8 @@ class Answer(NamedTuple):
 
     borderline: answered · escalated, if its score was between the two thresholds of `at_peak`.
 
-    side: cascade · reference, whose answer the client got, if only a share of the queries is in shadow mode. In any
-    shadow mode, a ledger has `test` for test traffic, which is not compared.
+    side: cascade · reference, whose answer the client got, if only a share of the queries is in shadow mode. A ledger
+    has `test` for test traffic, which is neither compared nor audited.
     """
 
     query_id: str
@@ -93,6 +93,8 @@ class Auditing(NamedTuple):
     strictness: the steps by which `tighten` had raised the gates, in a record without `withheld_percent`.
     withheld_percent: the percentage of early answers that `tighten` leaves to the last tier.
     class_thresholds: the classes with a limit of their own, as a JSON list of index, name and alert threshold.
+    follows_peaks: with `at_peak`, whether the audits sample the borderline answers that clients got. Otherwise, they
+        sample all borderline queries with the probability of the credit.
     """
 
     at_s: float
@@ -103,6 +105,7 @@ class Auditing(NamedTuple):
     strictness: int = 0
     withheld_percent: int = 0
     class_thresholds: str = ""
+    follows_peaks: bool = False
 
 
 class Audit(NamedTuple):

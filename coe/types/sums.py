@@ -259,9 +259,11 @@ def add_work(work: dict[str, Work], more: Mapping[str, Work]) -> None:
         total.usd += added.usd
 
 
-def audit_terms(settings: Auditing | None) -> tuple[int, float, float] | None:
+def audit_terms(settings: Auditing | None) -> tuple[int, float, float, bool] | None:
     """The settings whose change starts the counts of audits anew."""
-    return None if settings is None else (settings.strictness, settings.delta, settings.alarm_above)
+    if settings is None:
+        return None
+    return settings.strictness, settings.delta, settings.alarm_above, settings.follows_peaks
 
 
 def cut(periods: Iterable[Period], start_s: float, end_s: float) -> tuple[Period, ...]:

@@ -3,6 +3,7 @@
 from __future__ import annotations
 
 import math
+from dataclasses import replace
 
 import numpy as np
 import pytest
@@ -11,9 +12,17 @@ from hypothesis import strategies as st
 
 from coe.errors import InvalidInput
 from coe.ledger.report.sums.audits import Audited, AuditSums, audited
-from coe.router.audits import AuditBudget, AuditSampler, alert_threshold, certified_rate, usd_per_audit
+from coe.router.audits import (
+    AuditBudget,
+    AuditSampler,
+    alert_threshold,
+    certified_rate,
+    measured_threshold,
+    usd_per_audit,
+)
 from coe.types import Audits, Cascade, Claim, Tier
 from coe.types.records import Answer, Audit, Auditing, BatchRun, Record
+from tests.support import factories
 from tests.support import report_case as case
 
 AUDITS = Audits(share=0.5, usd_per_hour=1.0, alarm_above=0.05)
@@ -24,6 +33,17 @@ def with_claim(claim: Claim, cascade: Cascade = CASCADE) -> Cascade:
     certificate = cascade.certificate
     assert certificate is not None
     return cascade.model_copy(update={"certificate": certificate.model_copy(update={"claim": claim})})
+
+
+@pytest.mark.parametrize("tighten", [False, True])
+def test_the_threshold_is_valid_even_if_every_certification_row_differs(tighten: bool) -> None:
+    table = factories.table(n=40, members=("small", "other", "large"), classes=2, probs=False)
+    table = replace(table, answers=np.tile([0, 0, 1], (len(table), 1)))
+    cascade = factories.cascade(["small", "other"], rule="vote")
+
+    threshold = measured_threshold(cascade, table, 0.05, tighten=tighten)
+
+    assert Audits(share=0.1, usd_per_hour=1.0, alarm_above=threshold).alarm_above == 0.99
 
 
 # --- Money ------------------------------------------------------------------------------------------------------------

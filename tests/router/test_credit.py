@@ -1,6 +1,7 @@
 """Borderline queries: the credit holds whatever the traffic does, in the router and in the compiled engine."""
 
 from collections import Counter
+from types import SimpleNamespace
 
 import numpy as np
 import pytest
@@ -9,13 +10,15 @@ from hypothesis import strategies as st
 
 from coe.cascade.evaluate import route
 from coe.ledger.report.decisions import decisions_of
-from coe.ledger.report.sums.audits import audited, audited_by_hour
+from coe.ledger.report.sums.audits import AuditSums, audited, audited_by_hour
 from coe.ledger.summing import Tally
 from coe.placement.simulator.arrivals import poisson, stream
 from coe.placement.simulator.compiled_run import records_of, run_compiled
 from coe.placement.simulator.router_run import run_routers
 from coe.router.audit_queue import AuditQueue
-from coe.router.credit import Credit, answers_early
+from coe.router.credit import Credit, can_afford, count_answer
+from coe.router.queries import LoadTestItems
+from coe.router.tightening import GateController
 from coe.serving.http.protocol import answer_headers, marks
 from coe.types import Audits, Cascade
 from coe.types.cascades import Borderline
@@ -23,7 +26,7 @@ from coe.types.decisions import borderline_key
 from coe.types.records import Answer, Audit, Auditing
 from tests.router.scripted_case import LARGE, LOST, TWO_TIERS, ScriptedService, gate, sure, unsure
 from tests.support import factories
-from tests.support.core_case import Service
+from tests.support.core_case import Service, items
 from tests.support.plan_case import planned
 
 TABLE = factories.table(n=1600)
@@ -51,6 +54,12 @@ def traffic(plan, *phases):
 
 def answers_in(records):
     return [record for record in records if isinstance(record, Answer)]
+
+
+def answers_early(credit, is_full):
+    is_early = is_full and can_afford(credit)
+    count_answer(credit, is_early)
+    return is_early
 
 
 @given(st.floats(0, 1), st.lists(st.booleans()))
@@ -100,14 +109,27 @@ def test_only_a_full_last_tier_lets_a_borderline_query_use_credit(full):
     assert (answer.answer, answer.borderline) == ((1, "answered") if full == 3 else (2, "escalated"))
 
 
-def test_a_borderline_query_that_falls_back_has_used_no_credit():
+def test_a_borderline_query_that_falls_back_neither_uses_nor_earns_credit():
     votes = {"small": [(1, 0.75)], "large": [LOST, sure(2)]}
     service = ScriptedService(with_credit(0.25, TWO_TIERS, bar=0.7), votes)
 
     answer, _ = service.ask(0, 1)
 
     assert (answer.tier, answer.status, answer.borderline) == (0, "fallback", "escalated")
-    assert service.core.credit.balance == 0.5
+    assert service.core.credit.balance == 0.25
+
+
+def test_test_traffic_earns_and_spends_its_own_credit():
+    service = ScriptedService(with_credit(0.5, TWO_TIERS, bar=0.7), {"small": [(1, 0.75)], "large": [sure(2)]})
+
+    async def talk():
+        await service.core.predict(LoadTestItems(items(range(4))))
+        service.core.tiers[-1].has_headroom_after = lambda _arriving: False
+        return await service.core.predict(items([0])), await service.core.predict(LoadTestItems(items([0])))
+
+    (of_client,), (of_test,) = service.run(talk())
+
+    assert (of_client.borderline, of_test.borderline) == ("escalated", "answered")
 
 
 def test_with_room_every_borderline_query_escalates(plan):
@@ -141,12 +163,14 @@ def test_saved_credit_carries_a_peak_that_one_threshold_cannot(plan):
     assert answer_headers([early])["x-coe-borderline"] == "1"
 
 
+@pytest.mark.slow
 def test_an_endless_peak_is_rejected_instead_of_exceeding_the_credit(plan):
     run = run_routers(plan, factories.profiles(), TABLE, traffic(plan, (5, 2)))
-    is_borderline = (route(STRICT, TABLE).tier > route(plan.cascade, TABLE).tier)[run.item]
-    answered = sum(answer.borderline == "answered" for answer in answers_in(run.records))
+    compiled = run_compiled(plan, factories.profiles(), TABLE, traffic(plan, (5, 2)), sheds_load=True)
 
-    assert 0.25 * is_borderline.sum() < answered <= 0.4 * is_borderline.sum()
+    for records in (run.records, records_of(plan, TABLE, compiled)):
+        served = [answer.borderline for answer in answers_in(records) if answer.borderline and answer.status == "ok"]
+        assert 0.25 < served.count("answered") / len(served) <= 0.4
     assert run.figures.refused > 0
 
 
@@ -160,51 +184,89 @@ def test_a_quorum_waits_for_the_vote_that_decides_whether_a_query_is_borderline(
     assert [bool(answer.borderline) for answer in service.ask()] == expected.tolist()
 
 
-def audits_of(plan, *phases):
-    """Return the audits' figures from records and from hourly sums, and the true rate of the certified mixture."""
+def figures_of(cascade, records):
+    """Return the audits' figures from the records, and from their hourly sums."""
+    tally = Tally()
+    tally.add(records)
+    return audited(cascade, records, 0.0), audited_by_hour(cascade, tally.hours, 0.0)
+
+
+@pytest.mark.slow
+def test_audits_measure_the_answers_that_clients_got_and_a_peak_raises_no_alert(plan):
     reference = TABLE.answers[:, TABLE.members.index("large")]
     strict, loose = ((route(cascade, TABLE).answer != reference).mean() for cascade in (STRICT, plan.cascade))
-    mixture = 0.6 * strict + 0.4 * loose
+    audits = Audits(share=0.5, usd_per_hour=100, alarm_above=1.1 * (0.6 * strict + 0.4 * loose))
 
-    audits = Audits(share=0.5, usd_per_hour=100, alarm_above=1.1 * mixture)
-    records = run_routers(plan, factories.profiles(), TABLE, traffic(plan, *phases), audits=audits).records
-    tally = Tally()
-    tally.add(records)
-    return [audited(plan.cascade, records, 0.0), audited_by_hour(plan.cascade, tally.hours, 0.0)], mixture
+    run = run_routers(plan, factories.profiles(), TABLE, traffic(plan, (60, 0.2), (8, 1)), audits=audits)
+    answers = answers_in(run.records)
+    differing = np.mean([answer.answer != reference[run.item[int(answer.query_id[1:])]] for answer in answers])
+    early = {answer.query_id for answer in answers if answer.tier == 0}
 
-
-@pytest.mark.slow
-def test_audits_measure_the_certified_mixture_although_no_credit_is_used(plan):
-    results, mixture = audits_of(plan, (200, 0.1))
-    assert [figures.rate for figures in results] == pytest.approx([mixture] * 2, rel=0.1)
-
-
-@pytest.mark.slow
-def test_a_peak_raises_no_drift_alert(plan):
-    results, mixture = audits_of(plan, (60, 0.2), (8, 1))
-    assert all(figures.drift_since_s is None and figures.low <= mixture <= figures.high for figures in results)
+    assert all(record.query_id in early for record in run.records if isinstance(record, Audit))
+    for figures in figures_of(plan.cascade, run.records):
+        assert figures.early == pytest.approx(len(early) / len(answers))
+        assert figures.low <= differing <= figures.high
+        assert figures.drift_since_s is None
 
 
-def test_borderline_queries_are_audited_at_the_credit_although_all_escalate(plan):
-    audits = Audits(share=1.0, usd_per_hour=100, alarm_above=0.5)
-    records = run_routers(plan, factories.profiles(), TABLE, traffic(plan, (10, 0.1)), audits=audits).records
-    escalated = {answer.query_id for answer in answers_in(records) if answer.borderline == "escalated"}
-    compared = {record.query_id for record in records if isinstance(record, Audit)}
-
-    assert len(escalated & compared) / len(escalated) == pytest.approx(0.4, abs=0.12)
-
-
-def test_borderline_queries_count_as_early_at_the_credit_whatever_became_of_them(plan):
-    kinds = [(0, ""), (1, ""), (0, "answered"), (1, "escalated")]
-    records = [Auditing(0.0, 1.0, 1.0, 0.05, 0.5)]
-    for at_s, (tier, borderline) in enumerate(kinds * 26):
-        records.append(Answer(f"q{at_s}", at_s, at_s + 0.1, tier, 0, 1.0, False, borderline=borderline))
+@pytest.mark.parametrize(("follows_peaks", "early"), [(True, 0.5), (False, 0.25 + 0.4 * 0.5)])
+def test_borderline_queries_count_as_early_as_the_ledgers_audits_have_sampled_them(plan, follows_peaks, early):
+    kinds = [(0, "", ""), (1, "", ""), (0, "answered", ""), (1, "escalated", ""), (0, "answered", "test")]
+    records = [Auditing(0.0, 1.0, 1.0, 0.05, 0.5, follows_peaks=follows_peaks)]
+    for at_s, (tier, borderline, side) in enumerate(kinds * 26):
+        records.append(Answer(f"q{at_s}", at_s, at_s + 0.1, tier, 0, 1.0, False, borderline=borderline, side=side))
     records.append(Audit("q0", 0, 0, 0, 0.1, 200.0, "same"))
-    tally = Tally()
-    tally.add(records)
 
-    for figures in (audited(plan.cascade, records, 0.0), audited_by_hour(plan.cascade, tally.hours, 0.0)):
-        assert figures.early == pytest.approx(0.25 + 0.4 * 0.5, abs=0.01)
+    assert [figures.early for figures in figures_of(plan.cascade, records)] == pytest.approx([early] * 2, abs=0.01)
+
+
+def audited_phases(*phases):
+    """Return the figures of phases with answers, the share of them that differ, and whether they are a peak.
+
+    The limits are 5% and 15%. Half of the queries are borderline, and the credit is 0.25.
+    """
+    certificate = SimpleNamespace(claim="disagreement", reference="large", epsilon=0.05, groups=None, classes=())
+    borderline = Borderline(bar=0.5, credit=0.25, peak_epsilon=0.15, peak_upper_bound=0.15, share=0.5, accuracy=0.9)
+    sums = AuditSums(STRICT.model_copy(update={"certificate": certificate, "borderline": borderline}))
+    sums.add(Auditing(0.0, 1.0, 1.0, 0.05, 0.05, follows_peaks=True))
+
+    for answers, differing, is_peak in phases:
+        for _ in range(answers // 200):
+            sums.add_answers(100, 0, escalated=0 if is_peak else 100, answered=100 if is_peak else 0)
+            different = round(200 * differing)
+            sums.add_outcomes({("differs", 0): different, ("same", 0): 100 * (1 + is_peak) - different}, 1.0)
+    return sums.figures(0.0)
+
+
+@pytest.mark.parametrize(
+    ("phases", "verdict", "is_broken", "rate", "limit"),
+    [
+        pytest.param([(30_000, 0.01, False), (10_000, 0.11, True)], "kept", False, 0.035, 0.05, id="as certified"),
+        pytest.param([(30_000, 0.04, False), (10_000, 0.14, True)], "open", True, 0.065, 0.05, id="above the mean"),
+        pytest.param([(90_000, 0.0, False), (10_000, 0.25, True)], "drift", True, 0.25, 0.15, id="above the peak"),
+        pytest.param([(90_000, 0.0, False), (10_000, 0.1, False)], "drift", True, 0.1, 0.05, id="drift at night"),
+        pytest.param([(10_000, 0.11, True)], "kept", False, 0.11, 0.15, id="a report of the peak alone"),
+    ],
+)
+def test_the_mean_and_the_peak_are_judged_by_their_own_limits(phases, verdict, is_broken, rate, limit):
+    figures = audited_phases(*phases)
+
+    assert (figures.verdict, figures.is_broken) == (verdict, is_broken)
+    assert (figures.rate, figures.promised) == pytest.approx((rate, limit))
+
+
+@pytest.mark.parametrize(("quiet_answers", "withholds"), [(5000, False), (0, True)])
+def test_tighten_allows_at_a_peak_what_the_quiet_hours_have_saved(quiet_answers, withholds):
+    controller = GateController(0.05, np.random.default_rng(0), lambda _percent: None, borderline_allowance=0.2)
+    for _ in range(quiet_answers):
+        controller.count_answer()
+
+    for number in range(1000):
+        controller.count_answer(has_used_credit=number % 2 == 0)
+        if number % 10 == 0:
+            controller.count_difference(1.0)
+
+    assert (controller.withheld_percent > 0) == withholds
 
 
 def test_every_borderline_query_earns_credit_in_the_report(plan):

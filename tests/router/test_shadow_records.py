@@ -1,6 +1,5 @@
 """The answers and comparisons of shadow mode, query by query."""
 
-import hashlib
 from types import SimpleNamespace
 from unittest import mock
 
@@ -8,7 +7,6 @@ import pytest
 
 from coe.router.queries import LoadTestItems, Unanswered
 from coe.router.recall_audits import RecallAudits
-from coe.router.shadow import is_live
 from coe.types import ABSTAINED, Cascade, Tier
 from coe.types.causes import MODEL_MISSING
 from coe.types.records import Answer, Audit
@@ -181,12 +179,12 @@ def test_test_traffic_is_not_compared_and_only_the_ledger_says_so():
     assert service.audits == []
 
 
-def test_test_traffic_has_no_side_outside_shadow_mode():
+def test_the_ledger_marks_test_traffic_outside_shadow_mode_too():
     service = ScriptedService(TWO_TIERS, {"small": [sure(1)]})
 
     service.run(service.core.predict(LoadTestItems(items([0]))))
 
-    assert [answer.side for answer in service.answers] == [""]
+    assert [answer.side for answer in service.answers] == ["test"]
 
 
 def test_the_references_own_answers_count_toward_the_recall_of_a_limited_class():
@@ -212,16 +210,3 @@ def test_answers_that_are_sets_are_compared_by_their_labels_and_each_label_is_re
     service.ask(0)
 
     assert [audit.outcome for audit in service.audits] == ["differs", "small or large"]
-
-
-@pytest.mark.parametrize("query_id", ["order-1", "order-2", "é", ""])
-def test_an_id_is_live_from_the_share_that_its_hash_gives_in_every_release(query_id):
-    """Routers of two releases serve the same clients during an update."""
-    position = int(hashlib.blake2b(query_id.encode(), digest_size=8).hexdigest(), 16) / 2**64
-
-    assert [is_live(query_id, share) for share in (0, position - 1e-9, position + 1e-9, 1)] == [
-        False,
-        False,
-        True,
-        True,
-    ]

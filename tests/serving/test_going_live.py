@@ -15,7 +15,6 @@ import pytest
 import yaml
 
 from benchmarks.planning.peaks import MODELS, as_rows, write_project
-from coe.router.shadow import is_live
 from coe.serving.cluster.labels import NODE_TYPE_LABEL
 from coe.serving.cluster.local_cluster import free_port
 from tests.serving.service_case import wait_until
@@ -120,8 +119,8 @@ def test_a_share_goes_live_and_rolls_back_without_a_lost_query(tmp_path, cluster
     by_release = defaultdict(Counter)
     for reply in replies:
         live_share = shares[reply["release"]]
-        side = "cascade" if is_live(reply["id"], live_share) else "reference"
-        assert reply.get("side") == (side if 0 < live_share < 1 else None)
+        assert ("side" in reply) == (0 < live_share < 1)
+        side = reply.get("side", "cascade" if live_share else "reference")
         assert reply["tier"] == 2 or side == "cascade"
         by_release[reply["release"]][side] += 1
 

@@ -304,7 +304,7 @@ def summary_tiers(plan: Plan, reach: Sequence[float]) -> tuple[SummaryTier, ...]
 def _monitoring_role(cascade: Cascade, tier: Tier) -> str:
     """Return when a tier answers, if shadow mode or audits override its own condition."""
     if cascade.live_share and cascade.shadow_of not in tier.members:
-        return f"{tier.condition}, for {100 * cascade.live_share:.3g}% of the IDs"
+        return f"{tier.condition}, for {100 * cascade.live_share:.3g}% of the queries"
     if cascade.shadow_of is not None:
         return "always" if cascade.shadow_of in tier.members else "never (shadow mode)"
     return "only audits" if cascade.has_audit_tier and tier == cascade.tiers[-1] else ""

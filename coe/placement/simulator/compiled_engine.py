@@ -27,7 +27,16 @@ from dataclasses import dataclass, field
 import numpy as np
 
 from coe.cost.capacity import MAX_BATCH_WORK
-from coe.placement.simulator.compiled_intake import ESCALATED, Intakes, end_batch, new_intakes, receive, release, stays
+from coe.placement.simulator.compiled_intake import (
+    ESCALATED,
+    Intakes,
+    end_batch,
+    new_intakes,
+    receive,
+    release,
+    settle_credit,
+    stays,
+)
 from coe.placement.simulator.network import Network, QueryLoad
 from coe.placement.simulator.shared_gpus import NO_GPU
 from coe.router.capacity import MIN_LONE_ARRIVALS
@@ -450,6 +459,7 @@ def _simulate(  # type: ignore[no-untyped-def]
                 is_last_tier = lane_tier[u] == tiers - 1
                 if is_last_tier or (end_tier[item[q]] == lane_tier[u] and stays(intakes, u, np.int64(q))):
                     done_s[q] = now
+                    settle_credit(intakes, u, np.int64(q))
                 else:
                     joined_s[q] = now
                     if intakes is not None and not has_escalated:

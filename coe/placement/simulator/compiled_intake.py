@@ -16,7 +16,7 @@ from numpy.typing import NDArray
 from coe.router import admission
 from coe.router.admission import Admission
 from coe.router.capacity import TierCapacity
-from coe.router.credit import Credit, answers_early
+from coe.router.credit import Credit, can_afford, count_answer
 from coe.types import BoolArray, FloatArray, IntArray, Plan
 from coe.utils.compiled import inner
 
@@ -25,7 +25,8 @@ _CREDIT = np.dtype([*get_type_hints(Credit).items()], align=True)
 
 NOT_BORDERLINE, ESCALATED, ANSWERED = range(3)
 
-inner(answers_early)
+inner(can_afford)
+inner(count_answer)
 for _, _function in inspect.getmembers(admission, inspect.isfunction):
     if _function.__module__ == admission.__name__:
         inner(_function)
@@ -104,9 +105,21 @@ def stays(intakes: Intakes | None, lane: int, query: int) -> bool:
         return True
 
     gate = intakes.gates[lane + 1]
-    if answers_early(intakes.credits[lane], not admission.has_headroom(gate, gate.held, gate.deferred)):
-        intakes.borderline[query] = ANSWERED
-    return bool(intakes.borderline[query] == ANSWERED)
+    if not can_afford(intakes.credits[lane]) or admission.has_headroom(gate, gate.held, gate.deferred):
+        return False
+
+    intakes.borderline[query] = ANSWERED
+    return True
+
+
+@inner
+def settle_credit(intakes: Intakes | None, lane: int, query: int) -> None:
+    """Count a lane's answer to a query. The credit belongs to the lane before the last."""
+    if intakes is None or intakes.borderline[query] == NOT_BORDERLINE:
+        return
+
+    is_early = intakes.borderline[query] == ANSWERED
+    count_answer(intakes.credits[lane if is_early else lane - 1], is_early)
 
 
 @inner

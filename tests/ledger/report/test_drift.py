@@ -26,7 +26,7 @@ def after_hours(differing_percents: list[int]) -> Audited:
     sums = AuditSums(CASCADE)
     sums.add(SETTINGS)
     for hour, differing in enumerate(differing_percents, start=1):
-        sums.add_answers(1000, 1000)
+        sums.add_answers(early=1000, last=0)
         sums.add_outcomes({("differs", 1): differing, ("same", 0): 100 - differing}, 3600.0 * hour)
 
     figures = sums.figures(0.0)
@@ -97,7 +97,7 @@ def test_audits_are_weighted_by_the_answers_that_they_stand_for() -> None:
     """Nothing differs in the first half. In the second, a fifth differs, and only a tenth of the sample is audited."""
     sums = AuditSums(CASCADE)
     sums.add(SETTINGS._replace(alarm_above=0.5))
-    sums.add_answers(20_000, 20_000)
+    sums.add_answers(early=20_000, last=0)
     sums.add_outcomes({("same", 0): 1000}, 1.0)
 
     weights = AuditWeights({"same": {0: 9 * 80}, "differs": {1: 9 * 20}, "busy": {-1: -900}}, largest=10)
@@ -112,7 +112,7 @@ def test_audits_are_weighted_by_the_answers_that_they_stand_for() -> None:
 def test_unaudited_answers_end_the_status_kept(outcome: str) -> None:
     sums = AuditSums(CASCADE)
     sums.add(SETTINGS)
-    sums.add_answers(20_000, 20_000)
+    sums.add_answers(early=20_000, last=0)
     sums.add_outcomes({("same", 0): 2000}, 1.0)
     assert sums.figures(0.0).verdict == "kept"
 
@@ -126,7 +126,7 @@ def test_one_differing_group_is_not_drift(group_rows: int, verdict: str) -> None
     certificate = CASCADE.certificate.model_copy(update={"groups": GroupLosses(max_rows=group_rows, counts=())})
     sums = AuditSums(CASCADE.model_copy(update={"certificate": certificate}))
     sums.add(SETTINGS._replace(share=1.0))
-    sums.add_answers(12, 12)
+    sums.add_answers(early=12, last=0)
     sums.add_outcomes({("differs", 1): 12}, 1.0)
 
     assert sums.figures(0.0).verdict == verdict

@@ -1,9 +1,11 @@
 """The counts of audits, and the verdict on the accuracy guarantee.
 
 Counts cover the whole period. The rate, its bounds and the verdict describe the period's end; see
-`coe.ledger.report.sums.drift`. The bounds cover every answer that a client received, with two exceptions. With a live
-share, they cover the queries in shadow mode, which stand for the others. With `at_peak`, they cover the mixture that
-uses the whole credit.
+`coe.ledger.report.sums.drift`. The bounds cover every answer that a client received. With a live share, they cover the
+queries in shadow mode, which stand for the others.
+
+`at_peak` also promises a mean, so two periods are judged: all audits since the start, and the recent ones. Each has the
+limit of `coe.ledger.report.sums.peak_limits`. The figures describe the former, unless only the latter is above it.
 """
 
 from __future__ import annotations
@@ -12,15 +14,16 @@ import json
 import math
 from array import array
 from collections import Counter
-from collections.abc import Collection, Iterable, Iterator, Mapping, Sequence
+from collections.abc import Callable, Collection, Iterable, Iterator, Mapping, Sequence
 from dataclasses import replace
 from functools import lru_cache
-from typing import Literal, get_args
+from typing import Literal, NamedTuple, get_args
 
 import numpy as np
 
 from coe.cost import formatting
 from coe.ledger.report.sums.drift import AuditCounts, AuditWindow, ClassMonitor, DriftAlert
+from coe.ledger.report.sums.peak_limits import PeakLimits
 from coe.router.audits import audit_dependence, audits_can_refute, certified_rate
 from coe.types import (
     MISSING_VOTE,
@@ -38,7 +41,9 @@ from coe.types.records import Answer, Audit, Auditing, Record
 from coe.types.sums import AuditWeights, HourSums, audit_terms
 
 Verdict = Literal["kept", "open", "drift"]
-AnswerKind = Literal["early", "last", "degraded", "borderline"]
+AnswerKind = Literal["early", "last", "degraded", "escalated borderline", "answered borderline"]
+
+_ANSWER_KINDS = get_args(AnswerKind)
 
 WITHHELD_OUTCOMES = ("withheld_same", "withheld_differs", "withheld_skipped")
 LABEL_OUTCOMES = ("label_same", "label_differs")
@@ -131,6 +136,23 @@ class Audited(FrozenModel):
     says: str
 
 
+class _Period(NamedTuple):
+    """Some audits, the bounds on their rate, and the factor of `at_peak` on its limit."""
+
+    counts: AuditCounts
+    low: float
+    high: float
+    factor: float
+
+    def refutes(self, limit: float) -> bool:
+        return self.low > self.factor * limit
+
+
+def _described(periods: Sequence[_Period], limit: float) -> _Period:
+    """Return the first period that refutes a limit, or else the first of all."""
+    return next((period for period in periods if period.refutes(limit)), periods[0])
+
+
 class AuditSums:
     """Counts records, which must come in time order. Before the first `Auditing` there are no audits.
 
@@ -144,6 +166,7 @@ class AuditSums:
     def __init__(self, cascade: Cascade) -> None:
         self._cascade = cascade
         self._last = len(cascade.tiers) - 1
+        self._peaks = PeakLimits.of(cascade)
         self.settings: Auditing | None = None
         self._begin(0.0, 0.05)
 
@@ -156,6 +179,7 @@ class AuditSums:
         self.alert = DriftAlert.with_head_start(delta)
         self.classes: dict[int, ClassMonitor] = {}
         self._unrounded_early = 0.0  # The part of an early answer that borderline queries have added up to.
+        self._borderline_by_class: dict[int, tuple[int, int]] = {}  # The two counts since each class's last audit.
         self._awaiting_audit = 0  # Skipped audits that no completed one stands for yet.
 
     @property
@@ -176,23 +200,27 @@ class AuditSums:
             self.settings = record
         elif isinstance(record, Answer):
             if kind := _kind_of(record, self._last):
-                self.add_answers(int(kind != "degraded"), kind == "early", kind == "degraded", kind == "borderline")
+                self.add_answers(*(int(kind == each) for each in _ANSWER_KINDS))
         elif isinstance(record, Audit) and record.asked_s >= self._since_s:  # else it is of an answer by earlier gates
             weights = AuditWeights()
             weights.add(record)
             self.add_outcomes({(record.outcome, record.last): 1}, record.done_s, weights)
 
-    def add_answers(self, answers: int, early: int, degraded: int = 0, borderline: int = 0) -> None:
-        """Count regular answers, of which some were early and others borderline, and degraded answers."""
-        if borderline and self._cascade.borderline is not None:
-            whole, self._unrounded_early = divmod(
-                self._unrounded_early + borderline * self._cascade.borderline.credit, 1
-            )
-            early += int(whole)
+    def add_answers(self, early: int, last: int, degraded: int = 0, escalated: int = 0, answered: int = 0) -> None:
+        """Count the answers of each `AnswerKind`. The last two are the borderline ones."""
+        borderline = escalated + answered
+        period = self._since_last_audit
+        period.answers += early + last + borderline
+        period.early += early
+        period.degraded += degraded
 
-        self._since_last_audit.answers += answers
-        self._since_last_audit.early += early
-        self._since_last_audit.degraded += degraded
+        if self.settings is not None and self.settings.follows_peaks:
+            period.early += answered
+            period.borderline += borderline
+            period.answered_borderline += answered
+        elif borderline:
+            whole, self._unrounded_early = divmod(self._unrounded_early + borderline * self._peaks.credit, 1)
+            period.early += int(whole)
 
     def add_outcomes(
         self, counts: Mapping[tuple[str, int], int], now_s: float, weights: AuditWeights | None = None
@@ -245,7 +273,12 @@ class AuditSums:
         for index, _, threshold in _class_thresholds(settings.class_thresholds):
             differing = sum(counts.get((outcome, index), 0) for outcome in DIFFERING_OUTCOMES)
             observed = differing + sum(counts.get((outcome, index), 0) for outcome in (*SAME_OUTCOMES, "escalated"))
+
+            borderline, answered = self._borderline_by_class.pop(index, (0, 0))
+            borderline += served.borderline
+            answered += served.answered_borderline
             if not observed and not lost:
+                self._borderline_by_class[index] = borderline, answered
                 continue
 
             extra_same = sum(weights.extra.get(outcome, {}).get(index, 0) for outcome in SAME_OUTCOMES)
@@ -259,8 +292,10 @@ class AuditSums:
                 extra_observed=extra_same + extra_differing,
                 extra_differing=extra_differing,
                 max_weight=served.max_weight,
+                borderline=borderline,
+                answered_borderline=answered,
             )
-            self._class_monitor(index, settings).add(of_class, threshold, self._dependence(settings))
+            self._class_monitor(index, settings).add(of_class, threshold, self._dependence(settings), self._peaks)
 
     def _class_monitor(self, index: int, settings: Auditing) -> ClassMonitor:
         if index not in self.classes:
@@ -283,41 +318,71 @@ class AuditSums:
 
         dependence = self._dependence(settings)
         previous_since_s = self.alert.since_s
-        self.alert.add(planned, settings.alarm_above, may_clear=not settings.withheld_percent, dependence=dependence)
+        may_clear = not settings.withheld_percent
+        self.alert.add(planned, settings.alarm_above, may_clear=may_clear, dependence=dependence, peaks=self._peaks)
         self.window.add(served, settings.alarm_above, dependence)
         if self.alert.since_s != previous_since_s:
             self.window.mark_change()
 
-    def _class_figures(self, settings: Auditing) -> Iterator[ClassAudited]:
-        limits = _class_limits(self._cascade)
+    def _periods(
+        self,
+        window: AuditWindow,
+        latest: AuditCounts,
+        bounds: Callable[[AuditCounts, float, float], tuple[float, float]],
+        settings: Auditing,
+    ) -> list[_Period]:
+        """Return the periods to judge, which share the error rate."""
+        totals = [window.total(latest)]
+        if self._cascade.borderline is not None:
+            totals.insert(0, window.total_since_start(latest))
+
+        periods = []
+        for total in totals:
+            total.early = min(total.early, total.answers)  # In shadow mode, an answer may precede its audit's window.
+            low, high = bounds(total, settings.delta / len(totals), self._dependence(settings))
+            periods.append(_Period(total, low, high, self._peaks.factor(total.answered_borderline, total.borderline)))
+        return periods
+
+    def _class_figures(self, settings: Auditing) -> Iterator[tuple[ClassAudited, list[_Period]]]:
+        limits = _class_limits(self._cascade) if audits_can_refute(self._cascade) else {}
         latest = self._since_last_audit
         lost = self._awaiting_audit + math.ceil(settings.share * latest.degraded)
+        unaudited = AuditCounts(latest.start_s, latest.end_s, lost=lost)
 
         for index, name, threshold in _class_thresholds(settings.class_thresholds):
             monitor = self._class_monitor(index, settings)
-            window = monitor.window.total(AuditCounts(latest.start_s, latest.end_s, lost=lost))
-            low, high = window.rate_bounds(settings.delta, self._dependence(settings))
-            yield ClassAudited(
+            periods = self._periods(monitor.window, unaudited, AuditCounts.rate_bounds, settings)
+            period = _described(periods, limits.get(name, 1.0))
+            figures = ClassAudited(
                 name=name,
-                observed=window.observed,
-                missed=window.differing,
-                low=low,
-                high=high,
+                observed=period.counts.observed,
+                missed=period.counts.differing,
+                low=period.low,
+                high=period.high,
                 alarm_above=threshold,
                 drift_since_s=monitor.alert.since_s,
-                is_broken=audits_can_refute(self._cascade) and low > limits.get(name, 1.0),
+                is_broken=period.refutes(limits.get(name, 1.0)),
             )
+            yield figures, periods
 
-    def _confirms_guarantee(self, high: float, classes: Sequence[ClassAudited], settings: Auditing) -> bool:
+    def _confirms_guarantee(
+        self, periods: Sequence[_Period], by_class: Mapping[ClassAudited, Sequence[_Period]], settings: Auditing
+    ) -> bool:
         """Return whether the upper bounds prove the whole certificate, or without one, the alert thresholds."""
+        can_refute = audits_can_refute(self._cascade)
+
+        def highest(judged: Sequence[_Period]) -> float:
+            return max(period.high / period.factor if can_refute else period.high for period in judged)
+
         if self._cascade.certificate is None:
-            return high <= settings.alarm_above and all(entry.high <= entry.alarm_above for entry in classes)
+            are_classes_kept = all(highest(judged) <= entry.alarm_above for entry, judged in by_class.items())
+            return highest(periods) <= settings.alarm_above and are_classes_kept
 
         promised = certified_rate(self._cascade)
-        class_highs = {entry.name: entry.high for entry in classes} if audits_can_refute(self._cascade) else {}
+        class_highs = {entry.name: highest(judged) for entry, judged in by_class.items()} if can_refute else {}
         limits = _class_limits(self._cascade)
         are_classes_kept = all(class_highs.get(name, 1.0) <= limit for name, limit in limits.items())
-        return promised is not None and high <= promised and are_classes_kept
+        return promised is not None and highest(periods) <= promised and are_classes_kept
 
     def figures(self, usd: float, routers: int = 1) -> Audited | None:
         """Return the figures, or None if no audits are made.
@@ -335,16 +400,22 @@ class AuditSums:
         observed = self._outcomes["same"] + differing
         failed = self._outcomes["failed"]
 
-        window = self.window.total(self._since_last_audit)
-        window.early = min(window.early, window.answers)  # In shadow mode, an answer may precede its audit's window.
-        window.lost += self._awaiting_audit
-        low, high = window.bounds(settings.delta, self._dependence(settings))
-        classes = tuple(self._class_figures(settings))
+        latest = replace(self._since_last_audit, lost=self._awaiting_audit)
+        periods = self._periods(self.window, latest, AuditCounts.bounds, settings)
+        by_class = dict(self._class_figures(settings))
+        classes = tuple(by_class)
 
         promised = certified_rate(self._cascade)
+        period = periods[0]
+        is_refuted = False
+        if promised is not None and audits_can_refute(self._cascade):
+            period = _described(periods, promised)
+            is_refuted = period.refutes(promised)
+            promised *= period.factor
+
+        window = period.counts
         is_drifting = self.drift_since_s is not None
-        is_kept = self._confirms_guarantee(high, classes, settings)
-        is_refuted = audits_can_refute(self._cascade) and promised is not None and low > promised
+        is_kept = self._confirms_guarantee(periods, by_class, settings)
 
         figures = Audited(
             share=settings.share,
@@ -357,8 +428,8 @@ class AuditSums:
             skipped=chosen - observed - failed,
             early=window.early_share,
             rate=window.disagreement,
-            low=low,
-            high=high,
+            low=period.low,
+            high=period.high,
             delta=settings.delta,
             promised=promised,
             alarm_above=settings.alarm_above,
@@ -390,7 +461,7 @@ def _kind_of(answer: Answer, last_tier: int) -> AnswerKind | None:
     if answer.side in UNCOMPARED_SIDES:
         return None
     if answer.borderline:
-        return "borderline"
+        return "answered borderline" if answer.borderline == "answered" else "escalated borderline"
     return "early" if answer.tier < last_tier else "last"
 
 
@@ -450,7 +521,7 @@ def audited_by_hour(cascade: Cascade, hours: Iterable[HourSums], usd: float) -> 
 
 def audited_answers(
     regular: Mapping[int, int], degraded: int, decisions: Counter[str], last_tier: int
-) -> tuple[int, int, int, int]:
+) -> tuple[int, int, int, int, int]:
     """Return the arguments of `AuditSums.add_answers` for the sums of a period. Answers count as in `_kind_of`.
 
     Args:
@@ -463,11 +534,10 @@ def audited_answers(
         tier: count - sum(decisions[side_tier_key(side, tier)] for side in UNCOMPARED_SIDES)
         for tier, count in regular.items()
     }
-    answered_borderline = decisions[borderline_key("answered")]
-
-    answers = sum(by_tier.values())
-    early = answers - by_tier.get(last_tier, 0) - answered_borderline
-    return answers, early, degraded, answered_borderline + decisions[borderline_key("escalated")]
+    last = by_tier.pop(last_tier, 0)
+    escalated = decisions[borderline_key("escalated")]
+    answered = decisions[borderline_key("answered")]
+    return sum(by_tier.values()) - answered, last - escalated, degraded, escalated, answered
 
 
 def _when(record: Auditing | Answer | Audit) -> tuple[float, int]:
@@ -482,7 +552,8 @@ def _sentences(
 ) -> Iterator[str]:
     if is_rate_drifting:
         threshold = formatting.percent(audits.alarm_above, 2)
-        yield f"The planned cascade's disagreement with the last tier rose above {threshold} of all queries"
+        at_peak = ", or above the limit at the peak" if settings.follows_peaks else ""
+        yield f"The planned cascade's disagreement with the last tier rose above {threshold} of all queries{at_peak}"
 
     yield _describe_window(audits, is_rate_certified=audits_can_refute(cascade))
 
@@ -539,7 +610,7 @@ class AuditTimes:
         self._last = len(cascade.tiers) - 1
         self._settings: list[Auditing] = []
 
-        self._answers_s = {kind: array("d") for kind in get_args(AnswerKind)}
+        self._answers_s = {kind: array("d") for kind in _ANSWER_KINDS}
 
         self._asked_s = array("d")
         self._ended_s = array("d")
@@ -576,8 +647,7 @@ class AuditTimes:
         sums = AuditSums(self._cascade)
         counted = [0] * len(answers_s)
         for event, answers in self._events(answers_s):
-            early, last, degraded, borderline = (now - before for now, before in zip(answers, counted, strict=True))
-            sums.add_answers(early + last + borderline, early, degraded, borderline)
+            sums.add_answers(*(now - before for now, before in zip(answers, counted, strict=True)))
             if event is not None:
                 sums.add(event)
             counted = answers

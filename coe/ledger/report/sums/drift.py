@@ -17,11 +17,13 @@ The classes are plain data, so that a router can store them and pass them to its
 from __future__ import annotations
 
 import math
-from dataclasses import dataclass, field
+from collections.abc import Sequence
+from dataclasses import dataclass, field, replace
 from typing import Self
 
 from coe.cascade.anytime import ANY, DISAGREEMENT_DELTA_SHARE, Bounds, lower_bound, upper_bound
 from coe.cascade.change_detection import AUDIT_DETECTOR
+from coe.ledger.report.sums.peak_limits import NO_PEAKS, PeakLimits
 from coe.types.billing import DAY_S
 
 WINDOW_BLOCKS = 7
@@ -53,6 +55,9 @@ class AuditCounts:
     extra_differing: int = 0
     """The skipped audits that the observed and the differing ones stand for."""
     max_weight: int = 1
+    borderline: int = 0
+    answered_borderline: int = 0
+    """The answers to borderline queries, and the early ones among them. They determine the period's limit."""
 
     def merge(self, later: AuditCounts) -> None:
         """Add the counts of the following period."""
@@ -66,6 +71,8 @@ class AuditCounts:
         self.extra_observed += later.extra_observed
         self.extra_differing += later.extra_differing
         self.max_weight = max(self.max_weight, later.max_weight)
+        self.borderline += later.borderline
+        self.answered_borderline += later.answered_borderline
 
     @property
     def observed_weight(self) -> int:
@@ -113,6 +120,15 @@ class AuditCounts:
         return lower_bound(least_hits, math.ceil(draws), delta), upper_bound(most_hits, math.floor(draws), delta)
 
 
+def _sum(periods: Sequence[AuditCounts | None]) -> AuditCounts:
+    """Return the sum of consecutive periods, of which some may be absent."""
+    first, *later = filter(None, periods)
+    total = replace(first)
+    for period in later:
+        total.merge(period)
+    return total
+
+
 @dataclass
 class AuditWindow:
     """The latest audits, in blocks. A block's start depends only on earlier audits, so it cannot bias the bounds."""
@@ -120,6 +136,8 @@ class AuditWindow:
     blocks: list[AuditCounts] = field(default_factory=list)
     outdated_blocks: int = 0
     """The number of blocks from before the alert last fired or cleared."""
+    earlier: AuditCounts | None = None
+    """The sum of the dropped blocks."""
 
     @property
     def is_valid(self) -> bool:
@@ -128,8 +146,9 @@ class AuditWindow:
             0 <= block.early <= block.answers
             and 0 <= block.differing <= block.observed
             and 0 <= block.extra_differing <= block.extra_observed
+            and 0 <= block.answered_borderline <= block.borderline
             and min(block.lost, block.degraded, block.max_weight - 1) >= 0
-            for block in self.blocks
+            for block in filter(None, (self.earlier, *self.blocks))
         )
 
     def add(self, counts: AuditCounts, threshold: float, dependence: float = 1.0) -> None:
@@ -145,6 +164,8 @@ class AuditWindow:
         if sum(block.observed for block in self.blocks[self.outdated_blocks :]) >= MIN_AUDITS_AFTER_CHANGE:
             dropped = max(dropped, self.outdated_blocks)
 
+        if dropped:
+            self.earlier = _sum([self.earlier, *self.blocks[:dropped]])
         del self.blocks[:dropped]
         self.outdated_blocks = max(0, self.outdated_blocks - dropped)
 
@@ -154,11 +175,11 @@ class AuditWindow:
 
     def total(self, latest: AuditCounts) -> AuditCounts:
         """Return the sum of the blocks and of `latest`, which follows them."""
-        periods = [*self.blocks, latest]
-        total = AuditCounts(periods[0].start_s, periods[0].end_s)
-        for period in periods:
-            total.merge(period)
-        return total
+        return _sum([*self.blocks, latest])
+
+    def total_since_start(self, latest: AuditCounts) -> AuditCounts:
+        """Return `total` together with the dropped blocks."""
+        return _sum([self.earlier, *self.blocks, latest])
 
     def _is_block_full(self, now_s: float, threshold: float) -> bool:
         block = self.blocks[-1]
@@ -178,6 +199,8 @@ class DriftAlert:
     """When the alert fired, or None if it is not firing."""
     recent_answers: float = 0.0
     recent_early: float = 0.0
+    recent_borderline: float = 0.0
+    recent_answered_borderline: float = 0.0
 
     @classmethod
     def with_head_start(cls, delta: float) -> Self:
@@ -190,14 +213,25 @@ class DriftAlert:
         """Whether the evidence fits the detector, which that from a damaged file may not."""
         return len(self.evidence) == len(AUDIT_DETECTOR.multiples)
 
-    def add(self, counts: AuditCounts, threshold: float, *, may_clear: bool, dependence: float = 1.0) -> None:
+    def add(
+        self,
+        counts: AuditCounts,
+        threshold: float,
+        *,
+        may_clear: bool,
+        dependence: float = 1.0,
+        peaks: PeakLimits = NO_PEAKS,
+    ) -> None:
         """Add the latest counts, and fire or clear the alert. It tests the current rate, so it needs no weights."""
         memory = EARLY_SHARE_MEMORY**counts.observed
         self.recent_answers = memory * self.recent_answers + counts.answers
         self.recent_early = memory * self.recent_early + counts.early
+        self.recent_borderline = memory * self.recent_borderline + counts.borderline
+        self.recent_answered_borderline = memory * self.recent_answered_borderline + counts.answered_borderline
         if not counts.observed or not self.recent_answers:
             return
 
+        threshold *= peaks.factor(self.recent_answered_borderline, self.recent_borderline)
         early_share = min(1.0, self.recent_early / self.recent_answers)
         no_evidence = [0.0] * len(self.evidence)
         evidence = no_evidence  # Unless enough answers are early, the threshold cannot be exceeded.
@@ -225,16 +259,16 @@ class ClassMonitor:
     window: AuditWindow
     alert: DriftAlert
 
-    def add(self, counts: AuditCounts, threshold: float, dependence: float) -> None:
+    def add(self, counts: AuditCounts, threshold: float, dependence: float, peaks: PeakLimits = NO_PEAKS) -> None:
         """Add the latest counts, in which a differing audit is a query of the class that the cascade missed."""
         self.window.add(counts, threshold, dependence)
 
         # Escalated queries are never skipped, so the test needs the weights of the early ones.
         sampled = counts.observed_weight
-        weighted = AuditCounts(counts.start_s, counts.end_s, sampled, sampled, sampled, counts.differing_weight)
+        weighted = replace(counts, answers=sampled, early=sampled, observed=sampled, differing=counts.differing_weight)
         max_weight = max(block.max_weight for block in self.window.blocks)
 
         previous_since_s = self.alert.since_s
-        self.alert.add(weighted, threshold, may_clear=True, dependence=dependence * max_weight)
+        self.alert.add(weighted, threshold, may_clear=True, dependence=dependence * max_weight, peaks=peaks)
         if self.alert.since_s != previous_since_s:
             self.window.mark_change()
