@@ -34,12 +34,13 @@ from coe.router.queries import (
     ModelFailed,
     NoReplica,
     Query,
+    ReplicaLost,
     Votes,
     Withdrawn,
     work_of,
 )
 from coe.router.shared_calls import split_call
-from coe.router.suspects import Suspects
+from coe.router.suspects import State
 from coe.router.timeouts import Timeout
 from coe.types import IntArray, Placement
 from coe.types.causes import MODEL_FAILED, MODEL_HUNG, MODEL_MISSING, Cause
@@ -73,11 +74,15 @@ class _Attempt:
     """Releases the slot of the first call."""
     calls_pending: int = 0
     """Calls that may still reply in time."""
+    latest_start_s: float = 0.0
+    """When its latest call was sent."""
     has_reply: bool = False
     has_ended: bool = False
     hedge_timer: asyncio.Handle | None = None
     verdict: asyncio.Future[None] | None = None
     """Set only for a suspect that goes alone. It is done once the call has ended or is overdue."""
+    trial: bytes | None = None
+    """The key of that call in `Suspects`."""
 
     def end_probe(self) -> None:
         """Let the next suspect go."""
@@ -104,7 +109,9 @@ class _Call:
     is_overdue: bool = False
     has_timed_out: bool = False
     is_suspect: bool = False
-    """Whether it has made its items suspects."""
+    """Whether its items are blamed for its delay, or for the loss of its replica."""
+    key: bytes | None = None
+    """Its key in `Suspects`, once it has made them suspects."""
 
 
 class TierCaller:
@@ -163,7 +170,7 @@ class TierCaller:
         """Deployments whose latest call took much longer than planned."""
         self._large_calls: set[_Call] = set()
         """The calls with large items that have not ended, even if they have timed out."""
-        self._suspects = {member: Suspects() for member in placements}
+        self._suspects = context.suspects
         self._suspects_turn = {member: asyncio.Lock() for member in placements}
 
         for lead, lead_placements in placements.items():
@@ -259,8 +266,9 @@ class TierCaller:
             if skipped:
                 self._record_call(placement, skipped, self._context.clock(), 0.0, "skipped", is_audit=batch.is_audit)
 
-        # Start over if no row is left, or if the placement became unresponsive during the wait.
-        if not len(undecided_rows) or not self._pickers[member].accepts_calls(index):
+        # Start over if no row is left, or if the placement became unresponsive or a row suspect during the wait.
+        may_go = len(undecided_rows) > 0 and self._pickers[member].accepts_calls(index)
+        if not may_go or self._has_suspects(member, batch, undecided_rows):
             slots.release()
             self._dispatch(member, batch, undecided_rows, may_retry=may_retry)
         else:
@@ -308,6 +316,7 @@ class TierCaller:
         )
         self._set_timer(call, self._slo_s, self._on_overdue)
         attempt.calls_pending += 1
+        attempt.latest_start_s = start_s
         if context.costs is not None:
             context.costs.on_call_start(placement, attempt.queries)
 
@@ -346,9 +355,16 @@ class TierCaller:
 
     # --- Suspects -----------------------------------------------------------------------------------------------------
 
+    def _has_suspects(self, member: str, batch: PendingBatch, rows: IntArray) -> bool:
+        suspects = self._suspects[member]
+        return bool(suspects) and any(batch.queries[row].item in suspects for row in rows)
+
     def _set_suspects_aside(self, member: str, batch: PendingBatch, rows: IntArray) -> IntArray:
         """Have the suspects among some rows sent alone, and return the other rows."""
-        is_suspect = np.array([batch.queries[row].item in self._suspects[member] for row in rows], dtype=np.bool_)
+        suspects = self._suspects[member]
+        suspects.forget_expired(self._context.clock())
+
+        is_suspect = np.array([batch.queries[row].item in suspects for row in rows], dtype=np.bool_)
         if is_suspect.any():
             self._start_alone(member, batch, rows[is_suspect])
         return rows.compress(~is_suspect)
@@ -365,29 +381,53 @@ class TierCaller:
                 if not await self._try_alone(member, batch, row):
                     unsent.append(row)
 
+        causes = [self._suspects[member].cause_of(batch.queries[row].item) for row in unsent]
+        cause = Cause(max(causes, default="") or MODEL_HUNG, member)
+        if unsent:
+            await self._context.share_suspects()
         for column in self._columns[member]:
-            batch.mark_failed(np.array(unsent, dtype=np.int64), column, Cause(MODEL_HUNG, member))
+            batch.mark_failed(np.array(unsent, dtype=np.int64), column, cause)
 
     async def _try_alone(self, member: str, batch: PendingBatch, row: int) -> bool:
         """Send a suspect if the rule allows it, and wait until its call has ended or is overdue."""
         now_s = self._context.clock()
-        replicas = self._capacity.replicas_of(self._placements[member])
-        if not batch.undecided[row] or not self._suspects[member].may_send(batch.queries[row].item, replicas, now_s):
+        suspects = self._suspects[member]
+        item = batch.queries[row].item
+        if not batch.undecided[row] or not suspects.may_try(item, self._running_replicas(member), now_s):
             return False
 
         index = self._pickers[member].pick(now_s)
         if index is None:
             return False
 
-        await self._slots[self._placements[member][index].deployment].take()
+        trial = suspects.begin_trial(item, now_s) if item in suspects else None
+        slots = self._slots[self._placements[member][index].deployment]
+        await self._context.share_suspects()
+        await slots.take()
+
+        # Another router may have begun a trial at the same time, or a replica may have stopped.
+        if trial is not None and suspects.spare_replicas(item, self._running_replicas(member)) < 0:
+            slots.release()
+            suspects.end_call(trial, State.SUSPECT, self._context.clock())
+            return False
+
         batch.expect_another_call(self._columns[member])
         attempt = self._start_attempt(member, index, batch, np.array([row]), now_s, may_retry=False)
         if attempt.hedge_timer is not None:
             attempt.hedge_timer.cancel()
 
+        attempt.trial = trial
         attempt.verdict = batch.loop.create_future()
         await attempt.verdict
         return True
+
+    def _running_replicas(self, member: str) -> int:
+        total = 0
+        for placement in self._placements[member]:
+            expected = self._capacity.replicas_of([placement])
+            running = self._context.running_replicas(placement.deployment)
+            total += expected if running is None else min(expected, running)
+        return total
 
     def _blames_items(self, call: _Call) -> bool:
         """Return whether an overdue call may be stuck on its own items. No item occupies a hosted model."""
@@ -400,24 +440,57 @@ class TierCaller:
             return False
         return may_have_started or open_s < START_NOTICE_S
 
-    def _suspect_items(self, call: _Call) -> None:
+    def _suspect_items(self, call: _Call, cause: str) -> None:
+        """Make suspects of a call's items, and tell the other routers."""
         attempt = call.attempt
         call.is_suspect = True
+        if attempt.trial is not None:
+            return
 
-        bars = attempt.verdict is not None and self._context.bars_items
         items = (query.item for query in attempt.queries)
-        self._suspects[attempt.member].on_overdue(call, items, self._context.clock(), bars=bars)
+        replicas = self._capacity.replicas_of(self._placements[attempt.member])
+        call.key = self._suspects[attempt.member].suspect(items, cause, replicas, self._context.clock())
+        self._context.tasks.start(self._context.share_suspects())
 
-    def _clear_items(self, call: _Call, task: asyncio.Future[MemberReply]) -> None:
-        """Clear the items of a call that the model has finished, or that was suspected although it never ran."""
-        error = ConnectionError() if task.cancelled() else task.exception()
-        if isinstance(error, Withdrawn):
-            is_cleared = call.is_suspect
+    def _judge_items(self, call: _Call, error: BaseException | None) -> None:
+        """Clear or bar the items of a call that has ended, if it is suspect, a trial, or has lost its replica."""
+        attempt = call.attempt
+        suspects = self._suspects[attempt.member]
+        now_s = self._context.clock()
+
+        has_crashed = isinstance(error, ReplicaLost | DeviceLost) and call.placement.api is None
+        if has_crashed and not call.is_suspect:
+            self._suspect_items(call, MODEL_FAILED)
+
+        key = attempt.trial or call.key
+        if key is None:
+            return
+
+        if call.is_suspect and isinstance(error, ConnectionError | DeviceLost):
+            self._on_replica_lost(call, key, is_input_to_blame=isinstance(error, DeviceLost))
+        elif isinstance(error, Withdrawn | NoReplica | ConnectionError):  # It never ran.
+            suspects.end_call(key, State.CLEARED if attempt.trial is None else State.SUSPECT, now_s)
         else:
-            is_cleared = not isinstance(error, ConnectionError | NoReplica)
+            suspects.clear((query.item for query in attempt.queries), now_s)
+            suspects.end_call(key, State.CLEARED, now_s)
 
-        items = [query.item for query in call.attempt.queries] if is_cleared else []
-        self._suspects[call.attempt.member].on_end(call, items, self._context.clock())
+    def _on_replica_lost(self, call: _Call, key: bytes, *, is_input_to_blame: bool) -> None:
+        """Bar the item of a call that has cost a replica, if it was alone and gets no trial."""
+        attempt = call.attempt
+        suspects = self._suspects[attempt.member]
+
+        has_spare = suspects.spare_replicas(attempt.queries[0].item, self._running_replicas(attempt.member)) > 0
+        has_trial = has_spare and attempt.trial is None and not is_input_to_blame
+        attempt.may_retry &= has_trial
+
+        may_bar = self._context.bars_items or not call.is_overdue
+        state = State.BARRED if may_bar and len(attempt.queries) == 1 and not has_trial else State.SUSPECT
+        suspects.end_call(key, state, self._context.clock(), has_lost_replica=True)
+
+    async def _fail_once_shared(self, member: str, batch: PendingBatch, rows: IntArray) -> None:
+        """Report a failure only after the other routers know the suspects, since a client may retry at once."""
+        await self._context.share_suspects()
+        self._mark_failed(member, batch, rows)
 
     # --- Ending a call ------------------------------------------------------------------------------------------------
 
@@ -432,7 +505,7 @@ class TierCaller:
             self._diagnosis.models[member].on_overdue(now_s, call.start_s)
         if not call.may_outlast_slo:
             if self._blames_items(call):
-                self._suspect_items(call)
+                self._suspect_items(call, MODEL_HUNG)
             self._on_timeout(call)
             return
 
@@ -464,17 +537,20 @@ class TierCaller:
         """Find out whether the items or the replica delay a call, and send its waiting rows elsewhere if that helps."""
         attempt = call.attempt
         if self._blames_items(call):
-            self._suspect_items(call)
+            self._suspect_items(call, MODEL_HUNG)
         attempt.end_probe()
 
-        is_only_call = attempt.may_retry and attempt.calls_pending == 1
-        if not len(rows) or not is_only_call or self._diagnosis.models[attempt.member].is_slow:
+        if not len(rows) or not attempt.may_retry or self._diagnosis.models[attempt.member].is_slow:
             return
 
-        if call.is_suspect:
-            self._start_alone(attempt.member, attempt.batch, rows)
-        else:
-            self._resend(call)
+        is_only_call = attempt.calls_pending == 1
+        is_latest_call = call.start_s == attempt.latest_start_s
+        if call.is_suspect or self._has_suspects(attempt.member, attempt.batch, rows):
+            if is_only_call or is_latest_call:
+                attempt.may_retry = False
+                self._start_alone(attempt.member, attempt.batch, rows)
+        elif is_only_call or (is_latest_call and attempt.calls_pending < self._running_replicas(attempt.member)):
+            self._resend(call)  # A copy may have got stuck too, behind a trial.
 
     def _resend(self, call: _Call) -> None:
         """Send a call that has not started to another healthy placement, or else to another replica."""
@@ -522,8 +598,9 @@ class TierCaller:
         if call.is_overdue:
             self._diagnosis.models[attempt.member].on_overdue_end(self._context.clock(), call.start_s)
         self._large_calls.discard(call)
-        if call.is_suspect or self._suspects[attempt.member]:
-            self._clear_items(call, task)
+        error = ConnectionError() if task.cancelled() else task.exception()
+        if error is not None or call.is_suspect or attempt.trial is not None:
+            self._judge_items(call, error)
         attempt.end_probe()
 
         if call.timeout_timer is not None:
@@ -543,8 +620,8 @@ class TierCaller:
                 if attempt.batch.is_split:  # The timeout has already ended this part, and others may be open.
                     attempt.batch.expect_another_call(self._columns[attempt.member])
                 self._add_votes(attempt, votes)
-        except Exception as error:  # A bug in the router. `_record_outcome` handles the errors of members.
-            self._abort(attempt, error)
+        except Exception as bug:  # `_record_outcome` handles the errors of members.
+            self._abort(attempt, bug)
 
     def _abort(self, attempt: _Attempt, error: Exception | None = None) -> None:
         """End an attempt without a result, and its batch with it."""
@@ -576,6 +653,8 @@ class TierCaller:
         may_retry = attempt.may_retry and not self._outages.is_down(attempt.member, self._context.clock())
         if may_retry and len(rows) and self._has_time_to_retry(attempt, rows):
             self._dispatch(attempt.member, batch, rows, may_retry=False)
+        elif self._has_suspects(attempt.member, batch, rows):
+            self._context.tasks.start(batch.await_guarded(self._fail_once_shared(attempt.member, batch, rows)))
         else:
             self._mark_failed(attempt.member, batch, rows)
 

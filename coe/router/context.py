@@ -4,6 +4,7 @@ from __future__ import annotations
 
 import asyncio
 import math
+from collections import defaultdict
 from collections.abc import Awaitable, Callable, Collection, Mapping, Sequence
 from dataclasses import dataclass, field
 from typing import Any, Protocol
@@ -11,6 +12,7 @@ from typing import Any, Protocol
 from coe.router.cold_start import ColdTiers
 from coe.router.demand import DemandMeter
 from coe.router.queries import Call, CostTracker, Item, MemberReply, Query
+from coe.router.suspects import Suspects
 from coe.types.batch_times import TimedBatch
 from coe.types.cascades import ProbabilityScale
 from coe.types.outages import VoterOutage
@@ -140,6 +142,12 @@ class RouterContext:
     """Asks the replica to drop a call unless it has started. A dropped call ends with `Withdrawn`."""
     on_overdue: Callable[[asyncio.Future[MemberReply]], bool] = lambda _call: True
     """Steers new calls away from a call's replica. Returns False if that is known not to have started the call."""
+    running_replicas: Callable[[str], int | None] = lambda _deployment: None
+    """Returns the number of a deployment's running replicas, or None if it is not known."""
+    suspects: Mapping[str, Suspects] = field(default_factory=lambda: defaultdict(Suspects))
+    """The suspects of each member."""
+    share_suspects: Callable[[], Awaitable[None]] = lambda: asyncio.sleep(0)
+    """Passes them to the other routers."""
 
     on_call_failure: Callable[[str, Exception], None] = lambda _deployment, _error: None
     """Receives the deployment and the error of each call that failed or timed out."""

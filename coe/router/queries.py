@@ -55,7 +55,7 @@ class Overloaded(Exception):
 
 
 class TooMuchWork(InvalidInput):
-    """A request's images take so long to decode that even an idle service could not answer it in time."""
+    """Even an idle service could not answer a request: its images take too long to decode, or its items do not fit."""
 
 
 class Unanswered(Exception):
@@ -68,6 +68,10 @@ class Unanswered(Exception):
 
 class NoReplica(Exception):
     """No replica of the deployment is running."""
+
+
+class ReplicaLost(ConnectionResetError):
+    """A replica stopped during a call that it may have started, so the call's items may have ended it."""
 
 
 class InvalidReply(Exception):
@@ -292,7 +296,7 @@ class Query:
     deciding_votes: VoteRow | None = None
     """The votes behind the latest tier's decision."""
     early_votes: VoteRow | None = None
-    """The votes behind the audited, shadow or borderline answer, which have the labels of a large set."""
+    """The votes behind the audited or the shadow answer, which have the labels of a large set."""
     shadow_answer: Answer | None = None
     """In shadow mode, the answer that the cascade would have given."""
     reference_vote: VoteRow | None = None

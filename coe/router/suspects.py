@@ -1,77 +1,185 @@
-"""The rule for overdue calls, by which one input cannot stop all replicas of a model.
+"""The rule by which one input cannot stop a model, however often it is sent.
 
-If a replica has started a call that is overdue, the call's items are *suspects*. A suspect is sent alone, one at a
-time, and only while that leaves half of the replicas free of overdue calls. An answer clears it. If it is overdue
-alone too, it is *barred*.
+If a replica has started a call that is overdue, or stops during a call, the call's items are *suspects*. A suspect gets
+one *trial*: it is sent alone, and only while that leaves half of the running replicas free, and never to the last of
+several. An answer clears it. If its trial costs the replica, it is *barred*. So is an item that was alone in a call
+that cost a replica while there was no room for a trial.
 
 A call that its replica has not started says nothing about its items, and may go to another replica.
+
+The state is a table of facts, in which the higher revision wins. Routers can therefore merge their tables in any order.
 
 This module is pure: the current time is an argument.
 """
 
 from __future__ import annotations
 
-from collections.abc import Hashable, Iterable
+import hashlib
+import math
+from collections.abc import Iterable, Mapping
+from enum import IntEnum
 from typing import NamedTuple
+from uuid import uuid4
 
 from coe.router.diagnosis import MAX_HANG_S
-from coe.router.queries import Item
+from coe.router.queries import Item, holds_files
 
 MEMORY_S = 3600.0
 """The time for which an item stays a suspect, or barred."""
+LOSS_NOTICE_S = 20.0
+"""The time for which a replica that has stopped may still be listed as running."""
+CLEARED_MEMORY_S = 60.0
+"""The time for which a cleared fact is kept, so that it reaches the other routers."""
+
+_KEY_BYTES = 16
 
 
-class _Suspect(NamedTuple):
-    since_s: float
-    is_barred: bool
+class State(IntEnum):
+    """What is known of an item, or with `OCCUPIED` of a call's replica. At equal revisions, the higher one wins."""
+
+    CLEARED = 0
+    SUSPECT = 1
+    BARRED = 2
+    OCCUPIED = 3
+
+
+class Fact(NamedTuple):
+    """The state of an item or a call, until it expires.
+
+    Attributes:
+        call: For an item, the key of the call that has put it into this state.
+        cause: The kind of `Cause` with which it is refused.
+        replicas: The model's replicas when it became a suspect.
+    """
+
+    revision: int
+    state: State
+    until_s: float
+    call: bytes = b""
+    cause: str = ""
+    replicas: int = 0
+
+
+_UNKNOWN = Fact(0, State.CLEARED, 0.0)
+_HELD_BACK = (State.SUSPECT, State.BARRED)
 
 
 class Suspects:
-    """The suspect items of one member, and the open calls that have made them suspects."""
+    """The suspect items of one member, and the replicas that they occupy.
+
+    Attributes:
+        facts: By the hash of an item, or the random key of a call.
+        changes: The number of changes so far.
+    """
 
     def __init__(self) -> None:
-        self._items: dict[int, _Suspect] = {}
-        """By the hash of the item, oldest first."""
-        self._overdue_since_s: dict[Hashable, float] = {}
+        self.facts: dict[bytes, Fact] = {}
+        self.changes = 0
+        self._held_back: set[bytes] = set()
+        self._next_expiry_s = math.inf
 
     def __bool__(self) -> bool:
         """Return whether there are any. While there are none, no item needs to be hashed."""
-        return bool(self._items)
+        return bool(self._held_back)
 
     def __contains__(self, item: Item) -> bool:
-        return _key(item) in self._items
+        return _key(item) in self._held_back
 
-    def on_overdue(self, call: Hashable, items: Iterable[Item], now_s: float, *, bars: bool) -> None:
-        """Record an overdue call that has started. With `bars`, its items are not sent again."""
-        self._overdue_since_s[call] = now_s
+    def cause_of(self, item: Item) -> str:
+        """Return the kind of `Cause` with which an item is refused, or an empty string."""
+        return self.facts.get(_key(item), _UNKNOWN).cause
 
+    # --- Calls --------------------------------------------------------------------------------------------------------
+
+    def suspect(self, items: Iterable[Item], cause: str, replicas: int, now_s: float) -> bytes:
+        """Record a call that has started, and is overdue or has lost its replica. Return its key."""
+        call = self._occupy(now_s)
         for key in map(_key, items):
-            earlier = self._items.pop(key, None)
-            self._items[key] = _Suspect(now_s, bars or (earlier is not None and earlier.is_barred))
+            if key not in self._held_back:
+                self._revise(key, Fact(0, State.SUSPECT, now_s + MEMORY_S, call, cause, replicas))
+        return call
 
-    def on_end(self, call: Hashable, cleared: Iterable[Item], now_s: float) -> None:
-        """Record the end of a call with the items that it has cleared, and forget old suspects."""
-        self._overdue_since_s.pop(call, None)
-        if not self._items:
+    def may_try(self, item: Item, running: int, now_s: float) -> bool:
+        """Return whether an item may go alone to one of so many running replicas."""
+        self.forget_expired(now_s)
+        state = self.facts.get(_key(item), _UNKNOWN).state
+        return state == State.CLEARED or (state == State.SUSPECT and self.spare_replicas(item, running) > 0)
+
+    def spare_replicas(self, item: Item, running: int) -> int:
+        """Return the number of replicas that a trial of this item may still occupy."""
+        occupied = sum(fact.state == State.OCCUPIED for fact in self.facts.values())
+        earlier = self.facts.get(_key(item), _UNKNOWN).replicas
+        kept_free = max(running, min(2, earlier)) // 2
+        return running - occupied - kept_free
+
+    def begin_trial(self, item: Item, now_s: float) -> bytes:
+        """Record that a suspect is about to go alone, and return the call's key. No other call may take it."""
+        call = self._occupy(now_s)
+        key = _key(item)
+        self._revise(key, self.facts[key]._replace(state=State.BARRED, until_s=now_s + MEMORY_S, call=call))
+        return call
+
+    def clear(self, items: Iterable[Item], now_s: float) -> None:
+        """Clear the items of a call that the model has finished."""
+        for key in self._held_back.intersection(map(_key, items)):
+            self._revise(key, _cleared(now_s))
+
+    def end_call(self, call: bytes, state: State, now_s: float, *, has_lost_replica: bool = False) -> None:
+        """Record the end of a call, and give this state to the items that no other call has judged since."""
+        freed = Fact(0, State.OCCUPIED, now_s + LOSS_NOTICE_S) if has_lost_replica else _cleared(now_s)
+        self._revise(call, freed)
+
+        for key in [key for key in self._held_back if self.facts[key].call == call]:
+            self._revise(key, _cleared(now_s) if state == State.CLEARED else self.facts[key]._replace(state=state))
+
+    def _occupy(self, now_s: float) -> bytes:
+        self.forget_expired(now_s)
+        call = uuid4().bytes
+        self._revise(call, Fact(0, State.OCCUPIED, now_s + MAX_HANG_S))
+        return call
+
+    # --- The table ----------------------------------------------------------------------------------------------------
+
+    def merge(self, facts: Mapping[bytes, Fact], now_s: float) -> None:
+        """Adopt the newer ones among the facts of another router."""
+        self.forget_expired(now_s)
+        for key, fact in facts.items():
+            if fact.until_s > now_s and fact > self.facts.get(key, _UNKNOWN):
+                self._store(key, fact)
+
+    def forget_expired(self, now_s: float) -> None:
+        """Remove the facts whose time is up."""
+        if now_s < self._next_expiry_s:
             return
 
-        for key in map(_key, cleared):
-            self._items.pop(key, None)
+        self.facts = {key: fact for key, fact in self.facts.items() if fact.until_s > now_s}
+        self._held_back.intersection_update(self.facts)
+        self._next_expiry_s = min((fact.until_s for fact in self.facts.values()), default=math.inf)
 
-        while self._items and now_s - next(iter(self._items.values())).since_s > MEMORY_S:
-            del self._items[next(iter(self._items))]
+    def _revise(self, key: bytes, fact: Fact) -> None:
+        self._store(key, fact._replace(revision=self.facts.get(key, _UNKNOWN).revision + 1))
 
-    def may_send(self, item: Item, replicas: int, now_s: float) -> bool:
-        """Return whether an item may go alone to one of so many replicas."""
-        suspect = self._items.get(_key(item))
-        if suspect is None:
-            return True
-        if suspect.is_barred and now_s - suspect.since_s <= MEMORY_S:
-            return False
+    def _store(self, key: bytes, fact: Fact) -> None:
+        self.facts[key] = fact
+        self.changes += 1
+        self._next_expiry_s = min(self._next_expiry_s, fact.until_s)
 
-        occupied = sum(now_s - since_s < MAX_HANG_S for since_s in self._overdue_since_s.values())
-        return occupied + 1 <= max(1, replicas // 2)
+        if fact.state in _HELD_BACK:
+            self._held_back.add(key)
+        else:
+            self._held_back.discard(key)
 
 
-def _key(item: Item) -> int:
-    return hash(tuple(item.flat)) if item.dtype.kind in "OU" else hash(item.tobytes())
+def _cleared(now_s: float) -> Fact:
+    return Fact(0, State.CLEARED, now_s + CLEARED_MEMORY_S)
+
+
+def _key(item: Item) -> bytes:
+    """Return a hash that is the same in every process."""
+    if holds_files(item):
+        content = item[0]
+    elif item.dtype.kind in "OU":
+        content = repr(item.tolist()).encode()
+    else:
+        content = item.tobytes()
+    return hashlib.blake2b(content, digest_size=_KEY_BYTES).digest()

@@ -64,6 +64,7 @@ from coe.serving.readiness import Readiness
 from coe.serving.recorder import Recorder, drop_dead_nodes
 from coe.serving.replica_discovery import EVERY_S
 from coe.serving.router_config import RouterSettings
+from coe.serving.shared_suspects import SharedSuspects
 from coe.serving.shared_totals import SharedTotals
 from coe.serving.startup import Startup
 from coe.serving.surroundings import ClusterView, ModelAccess, ReplicaNodes
@@ -113,6 +114,7 @@ class ActivePlan:
     Attributes:
         totals: The live totals, for pages and metrics.
         readiness: Knows which tiers can answer.
+        suspects: The inputs that may have hung or crashed a replica, behind any router.
         demand: Measures the work for autoscaling; None for a fixed fleet.
         jobs: The queues and the other background jobs of this plan.
     """
@@ -153,6 +155,7 @@ class ActivePlan:
         scaling = self._settings.scaling
         self._placements = deployed_placements(plan, scaling)
         self.readiness = self._build_readiness()
+        self.suspects = SharedSuspects(plan.pool, self._cluster.send_suspects, clock)
         self.demand = None if scaling is None else DemandMeter(plan, scaling)
         self._decisions = None if plan.answer_profile is None else DecisionCounter(plan.answer_profile)
         context = self._router_context(tracer)
@@ -303,6 +306,9 @@ class ActivePlan:
             call=models.call,
             withdraw=models.withdraw,
             on_overdue=models.on_overdue,
+            running_replicas=models.running_replicas,
+            suspects=self.suspects.by_member,
+            share_suspects=self.suspects.share,
             clock=self._clock,
             record=self._record if tracing is None else tracing.recording(self._record),
             on_call_failure=self._on_call_failure,
@@ -342,6 +348,7 @@ class ActivePlan:
         if self._settings.has_peers:
             yield BackgroundJob("peer routers", self._track_peers)
             yield BackgroundJob("shared totals", self._exchange_totals_periodically)
+            yield BackgroundJob("shared suspects", self._share_suspects_periodically)
 
     # --- The router's interface ---------------------------------------------------------------------------------------
 
@@ -400,6 +407,8 @@ class ActivePlan:
             self._core.sample_answers.close()
         self._recorder.stop_billing_nodes(at_s)
 
+        if successor is not None:
+            self.suspects.hand_over(successor.suspects)
         if self._drift is not None:
             self._drift.hand_over(None if successor is None else successor._drift)
 
@@ -439,6 +448,7 @@ class ActivePlan:
     def _set_peers(self, peer_ids: Collection[str]) -> None:
         """Split the replicas, the rent and the budget equally with the other routers."""
         self._peer_ids = peer_ids
+        self.suspects.peers = peer_ids
         self._core.set_router_count(self.router_count)
         self.totals.share_with(self.router_count)
 
@@ -460,6 +470,12 @@ class ActivePlan:
 
             if self._drift is not None:
                 self._drift.adopt_shared_debt()
+
+    async def _share_suspects_periodically(self) -> None:
+        """Inform new routers and those that did not respond, and pass on what is not urgent."""
+        while True:
+            await asyncio.sleep(EVERY_S)
+            await self.suspects.share()
 
     # --- Records and alerts -------------------------------------------------------------------------------------------
 

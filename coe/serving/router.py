@@ -40,6 +40,7 @@ from coe.serving.router_config import LiveConfig, RouterSettings, check_live_cha
 from coe.serving.self_check_alerts import SelfCheckAlerts
 from coe.serving.serve_cluster import ServeCluster, check_deployment_names
 from coe.serving.serve_models import ServeModels
+from coe.serving.shared_suspects import SuspectNews
 from coe.serving.shared_totals import TotalsRequest
 from coe.serving.telemetry import provider_of
 from coe.serving.work_report import WorkReport
@@ -219,6 +220,11 @@ class BoundRouter(Addressable):
     async def totals_after(self, request: TotalsRequest) -> Told:
         """Return the part of this router's totals that the caller does not have yet."""
         return self._active.totals.tell(request)
+
+    async def take_suspects(self, news: SuspectNews) -> bool:
+        """Learn which inputs may have hung or crashed a replica behind another router."""
+        self._active.suspects.take(news)
+        return True
 
     async def own_metrics(self) -> bytes:
         """Return this router's metrics to the router that is being scraped."""

@@ -20,6 +20,7 @@ from coe.serving.cluster_reader import ClusterReader, PublicClusterReader
 from coe.serving.inventory import with_known_gpus
 from coe.serving.live_totals import Told
 from coe.serving.replica_discovery import Replicas
+from coe.serving.shared_suspects import SuspectNews
 from coe.serving.shared_totals import TotalsRequest
 from coe.serving.surroundings import ClusterView, ReplicaNodes
 from coe.serving.transport import Address
@@ -84,6 +85,10 @@ class ServeCluster(ClusterView):
             ROUTER, router_id, "totals_after", request, timeout_s=CONTROL_CALL_TIMEOUT_S
         )
         return totals
+
+    async def send_suspects(self, router_id: str, news: SuspectNews, /) -> bool:
+        """Pass suspects to another router, and return whether it has responded."""
+        return bool(await self.replicas.ask(ROUTER, router_id, "take_suspects", news, timeout_s=CONTROL_CALL_TIMEOUT_S))
 
     async def fetch_metrics(self) -> list[bytes]:
         """Return the metrics of all routers that respond in time, including this one."""

@@ -16,7 +16,7 @@ from coe.io.data.lengths import length_function
 from coe.router.admission import max_request_s
 from coe.router.cold_start import deployments_allowed_at_zero
 from coe.router.fleet import needs_fleet_policy
-from coe.router.queries import MemberReply
+from coe.router.queries import MemberReply, ReplicaLost
 from coe.router.scaling import deployed_placements
 from coe.serving.readiness import Starting
 from coe.serving.replica_discovery import EVERY_S, running_replicas, unhealthy_deployments
@@ -101,7 +101,7 @@ class ServeModels(ModelAccess):
         try:
             reply: MemberReply = await self._handles[deployment].predict.remote(batch)
         except ray.exceptions.RayActorError as error:  # not an error of the model
-            raise ConnectionResetError("the replica has stopped") from error
+            raise ReplicaLost("the replica has stopped") from error
         return reply
 
     async def _cancel_if_stranded(self, call: asyncio.Task[MemberReply], deployment: str) -> None:
@@ -157,6 +157,10 @@ class ServeModels(ModelAccess):
     def has_replica(self, deployment: str, /) -> bool:
         """Return whether a deployment has a running replica. Until Serve has listed them, it is assumed to have one."""
         return self._pool.has_replica(deployment)
+
+    def running_replicas(self, deployment: str, /) -> int | None:
+        """Return the number of a deployment's running replicas, or None until Serve has listed them."""
+        return self._pool.running_replicas(deployment)
 
     async def watch_replica_counts(self, on_count: Callable[[str, int], None]) -> None:
         """Report each deployment's number of replicas whenever it changes, until canceled."""

@@ -13,6 +13,7 @@ from coe.serving.cluster.nodes import Node
 from coe.serving.cluster_snapshot import Cluster
 from coe.serving.drift_state import DriftStore
 from coe.serving.live_totals import Told
+from coe.serving.shared_suspects import SuspectNews
 from coe.serving.shared_totals import TotalsRequest
 
 ReplicaNodes = Mapping[str, Mapping[str, str]]
@@ -39,6 +40,10 @@ class ModelAccess:
     def has_replica(self, _deployment: str, /) -> bool:
         """Return whether a deployment has a running replica."""
         return True
+
+    def running_replicas(self, _deployment: str, /) -> int | None:
+        """Return the number of a deployment's running replicas, or None if it is not known."""
+        return None
 
     async def watch_replica_counts(self, on_count: Callable[[str, int], None]) -> None:
         """Report each deployment's number of replicas whenever it changes. By default, none does."""
@@ -87,3 +92,7 @@ class ClusterView:
     async def fetch_totals(self, _router_id: str, _request: TotalsRequest, /) -> Told:
         """Return another router's totals, or None if it does not respond."""
         return None
+
+    async def send_suspects(self, _router_id: str, _news: SuspectNews, /) -> bool:
+        """Pass suspects to another router, and return whether it has responded."""
+        return False

@@ -237,6 +237,10 @@ class ConnectionPool:
         """Return whether a deployment has a running replica. Until Serve has listed them, it is assumed to have one."""
         return self._replica_counts.get(deployment) != 0
 
+    def running_replicas(self, deployment: str) -> int | None:
+        """Return the number of a deployment's running replicas, or None until Serve has listed them."""
+        return self._replica_counts.get(deployment)
+
     def missing_replicas(self, deployment: str) -> frozenset[str]:
         """Return the IDs of the replicas that this router should be connected to but is not."""
         return self._subsets[deployment].connected.difference(self._connections[deployment])

@@ -1,4 +1,4 @@
-"""Overdue calls: an input that hangs a model costs others little, and a replica's own fault costs no answer."""
+"""An input that hangs or crashes a model costs others little, and a spare replica covers another's own fault."""
 
 import asyncio
 import itertools
@@ -6,7 +6,8 @@ import itertools
 import pytest
 
 from coe.placement.simulator.virtual_clock import run_virtually
-from coe.router.suspects import MEMORY_S
+from coe.router.queries import DeviceLost, ReplicaLost
+from coe.router.suspects import LOSS_NOTICE_S, MEMORY_S
 from coe.types import Cascade, Tier
 from tests.support.core_case import Service, placement, running
 
@@ -53,8 +54,9 @@ def test_a_call_that_its_replica_has_not_started_moves_to_another():
     assert service.batches == [("large", 3)] * 2
 
 
-def test_the_items_of_a_started_call_go_alone_if_half_of_the_replicas_stay_free():
-    service = alone(4)
+@pytest.mark.parametrize("replicas", [3, 4])
+def test_the_items_of_a_started_call_go_alone_if_half_of_the_replicas_stay_free(replicas):
+    service = alone(replicas)
     hang_once(service)
 
     answers = service.ask([0, 1, 2])
@@ -64,7 +66,7 @@ def test_the_items_of_a_started_call_go_alone_if_half_of_the_replicas_stay_free(
     assert service.batches == [("large", 3), *[("large", 1)] * 3]
 
 
-@pytest.mark.parametrize(("replicas", "at_once"), [(1, 1), (2, 1), (3, 1), (4, 2), (16, 2)])
+@pytest.mark.parametrize(("replicas", "at_once"), [(1, 1), (2, 1), (3, 2), (4, 2), (16, 2)])
 def test_a_retried_input_hangs_two_replicas_and_its_neighbors_are_answered(replicas, at_once):
     service = alone(replicas, bars_items=True)
     hangs_s = hang_on_stuck(service)
@@ -83,9 +85,77 @@ def test_a_retried_input_hangs_two_replicas_and_its_neighbors_are_answered(repli
 
             await asyncio.sleep(MEMORY_S)
             await service.asked([STUCK])
-            assert len(hangs_s) == 3
+            assert len(hangs_s) == 2 + at_once
 
     run_virtually(talk())
+
+
+def crash_on_stuck(service, error=ReplicaLost):
+    """Make one row end its replica of `large`, and return the times of the crashes."""
+    crashes_s = []
+
+    async def model(where, batch):
+        if STUCK in batch:
+            crashes_s.append(asyncio.get_running_loop().time())
+            raise error
+        return service.honest(where, batch)
+
+    service.faults["large"] = model
+    return crashes_s
+
+
+def retry(service, rows, tries=20):
+    async def talk():
+        async with running(service.core):
+            for _ in range(tries):
+                answers = await service.asked(rows)
+                await asyncio.sleep(LOSS_NOTICE_S / 2)
+            return answers
+
+    return run_virtually(talk())
+
+
+@pytest.mark.parametrize(
+    ("harm", "replicas", "cost"),
+    [
+        (hang_on_stuck, 1, 1),
+        (hang_on_stuck, 2, 1),
+        (crash_on_stuck, 1, 1),
+        (crash_on_stuck, 2, 1),
+        (crash_on_stuck, 3, 2),
+        (lambda service: crash_on_stuck(service, DeviceLost), 3, 1),
+    ],
+)
+def test_an_input_that_is_alone_in_its_call_gets_a_trial_only_on_a_spare_replica(harm, replicas, cost):
+    service = alone(replicas, bars_items=True)
+    losses_s = harm(service)
+
+    retry(service, [STUCK])
+
+    assert len(losses_s) == cost
+
+
+def test_a_suspect_does_not_go_to_the_only_survivor_however_long_the_replacement_takes():
+    service = alone(2, running_replicas=lambda _: 2 - len(crashes_s))
+    crashes_s = crash_on_stuck(service)
+
+    answers = retry(service, [1, STUCK])
+
+    assert len(crashes_s) == 1
+    assert [answer.cause for answer in answers] == ["model_failed:large"] * 2
+
+
+@pytest.mark.parametrize(("replicas", "error"), [(3, ReplicaLost), (2, ConnectionResetError)])
+def test_a_killed_replica_costs_no_answer_if_one_is_spare_or_it_had_not_started_the_call(replicas, error):
+    service = alone(replicas)
+
+    async def dies_once(_where, _batch):
+        del service.faults["large"]
+        raise error
+
+    service.faults["large"] = dies_once
+
+    assert [answer.status for answer in service.ask([0, 1, 2])] == ["ok"] * 3
 
 
 def test_without_restarts_no_item_is_barred():
