@@ -141,7 +141,7 @@ def test_a_small_body_with_many_images_is_checked_outside_the_event_loop(monkeyp
 
 
 def test_the_pixels_that_a_router_holds_for_one_request_are_limited() -> None:
-    reader = image_items.PictureReader((3, 4096, 4096))
+    reader = image_items.PictureReader((3, 896, 896))
 
     with pytest.raises(TooLarge, match="at most 10"):
         reader.file_items(form(*11 * [png(4)]), b"part", 1000)

@@ -65,6 +65,7 @@ class DirectRoutes:
     """Decides which requests take the direct path, and connects them to the router.
 
     Attributes:
+        decodes_images: Whether images become arrays of pixels, so that even a small body may need much memory.
         prefix: The route prefix at which Ray Serve has mounted the application.
         loop: The application's event loop. `coe.serving.http.serve_bypass` sets it and `prefix` during the first
             request, and the direct path is unused until then.
@@ -77,6 +78,7 @@ class DirectRoutes:
         self.access = access
         self.parser = service.parser
         self.budget = service.budget
+        self.decodes_images = service.plan.pool.is_pixels
         self._service = service
         self._forms = forms
 
@@ -153,7 +155,7 @@ class DirectRequest:
         self._chunks: list[bytes] = []
         self.remaining_bytes = head.body_bytes
         self.has_ended = False
-        self._claim: Claim | None = None
+        self._claim = Claim(routes.budget) if routes.decodes_images else None
 
         self._context, rejection = routes.access.begin(guarded_path("POST", head.path), head.headers, connection.client)
         if rejection is not None:

@@ -27,6 +27,7 @@ from coe.io.web.access_log import log_line
 from coe.io.web.request_context import TEST_HEADER, RequestContext, UniqueIds
 from coe.router.queries import Answers, Overloaded, Unanswered
 from coe.serving.http import predict_api
+from coe.serving.http.byte_budget import Claim
 from coe.serving.http.image_items import PictureReader
 from coe.serving.http.parsed_items import ParsedItems
 from coe.serving.http.protocol import Service, check_count, parsed_json, refused, status_of
@@ -75,6 +76,7 @@ class HandleApi:
         headers = {TEST_HEADER: "1"} if test else {}
         context = RequestContext(next(self._fresh_ids), ANONYMOUS_CLIENT, started_s=self._clock(), headers=headers)
         pool = self._service.plan.pool
+        claim = Claim(self._service.budget)
         status = 500
 
         try:
@@ -83,7 +85,7 @@ class HandleApi:
             top_k = validate_top_k("top_k", top_k)
             queries = await self._parse(items, is_partial=partial)
 
-            answers = context.answers = await ask_within_limits(self._service, queries, limit_s, context.headers)
+            answers = context.answers = await ask_within_limits(self._service, claim, queries, limit_s, context.headers)
             body = predict_api.response_body(
                 queries, answers, pool, details=details, probabilities=probabilities, top_k=top_k
             )
@@ -103,6 +105,7 @@ class HandleApi:
             status = 0  # as for an HTTP client that disconnects
             raise
         finally:
+            claim.release()
             self._policy.release(context)
             if self._log is not None:
                 self._log.info(log_line("HANDLE", "predict", context, status, self._clock() - context.started_s))

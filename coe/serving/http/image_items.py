@@ -15,6 +15,7 @@ from coe.io.data.image_formats import FORMATS
 from coe.io.data.images import BadPicture, as_pixels, as_request_item, is_picture
 from coe.io.web.cross_origin import MULTIPART
 from coe.serving.http import uploads
+from coe.serving.http.byte_budget import MAX_REQUEST_BYTES
 from coe.serving.http.protocol import JsonSchema, numbers_schema, refused, shown
 from coe.types import Pool
 
@@ -22,7 +23,6 @@ RULE = "must be a JPEG, PNG or WebP file (or AVIF, GIF, BMP, TIFF, PPM or JPEG 2
 BASE64: JsonSchema = {"type": "string", "contentEncoding": "base64", "description": "An image file, such as a JPEG."}
 _MANY_FILES = 32
 _MANY_PIXELS = 1_000_000
-_MAX_PIXEL_BYTES = 2 * 2**30
 _MEDIA_SUBTYPES = {"PPM": "x-portable-anymap", "JPEG2000": "jp2"}
 _ASCII_IMAGE = re.compile(rb"P[1-6]\s|BM|GIF8|II\*|MM\0")
 """The beginning of an image file that may have only ASCII bytes. The base64 of an image never begins so."""
@@ -60,7 +60,7 @@ class PictureReader:
         """Return the most images of a request. Where the models take pixels, the router holds all of those."""
         if self.shape is None:
             return configured
-        return min(configured, max(1, _MAX_PIXEL_BYTES // (4 * math.prod(self.shape))))
+        return min(configured, max(1, MAX_REQUEST_BYTES // (4 * math.prod(self.shape))))
 
     def file_items(self, body: bytes, boundary: bytes | None, max_items: int) -> list[np.ndarray | InvalidInput]:
         """Return the items of a body that is one file, or a form with this boundary, with an error for each bad part.

@@ -24,6 +24,7 @@ from coe.serving.http.protocol import (
     answer_headers,
     asked_timeout_s,
     body_of,
+    claim_of,
     context_of,
     rejection_headers,
     spent_of,
@@ -72,8 +73,8 @@ class OpenAIApi:
             timeout_s = asked_timeout_s(context.headers.get("x-request-timeout-ms"))
             body = await body_of(request, self._service)
             chat_request = await self._service.parser.parsed(chat.parsed, body, plan.name)
-            item = np.array([chat_request.text])
-            answers = await ask_within_limits(self._service, {context.request_id: item}, timeout_s, context.headers)
+            items = {context.request_id: np.array([chat_request.text])}
+            answers = await ask_within_limits(self._service, claim_of(request), items, timeout_s, context.headers)
         except InvalidInput as error:
             return _mistake(error)
         except Overloaded as refusal:
@@ -117,7 +118,7 @@ class OpenAIApi:
             body = await body_of(request, self._service)
             texts = await self._service.parser.parsed(moderations.parse_texts, body, self._service.access.max_items)
             items = {f"{context.request_id}-{number}": np.array([text]) for number, text in enumerate(texts)}
-            answers = await ask_within_limits(self._service, items, timeout_s, context.headers)
+            answers = await ask_within_limits(self._service, claim_of(request), items, timeout_s, context.headers)
         except InvalidInput as error:
             return _mistake(error)
         except Overloaded as error:

@@ -35,7 +35,7 @@ from coe.io.web.web_server import BODY_IS_WHOLE, BODY_S
 from coe.members.token_limits import LengthGuard
 from coe.router.queries import Answers, LoadTestItems, Overloaded, QueryCost, TooMuchWork, Unanswered
 from coe.serving.http import number_arrays
-from coe.serving.http.byte_budget import ByteBudget, Claim, budget_bytes
+from coe.serving.http.byte_budget import ByteBudget, Claim, body_growth, budget_bytes
 from coe.serving.http.large_bodies import BodyParser
 from coe.serving.live_totals import LiveTotals
 from coe.types import Access, Plan, Pool
@@ -83,7 +83,8 @@ class Service:
 
     def __post_init__(self) -> None:
         _ = self.length_guard  # a missing tokenizer must stop the start, not the first request
-        self.budget = ByteBudget(lambda: budget_bytes(self.plan, self.access), self.record_rejection)
+        growth = body_growth(self.plan.pool)
+        self.budget = ByteBudget(lambda: budget_bytes(self.plan, self.access), self.record_rejection, growth)
 
     @property
     def max_body_bytes(self) -> int:

@@ -78,8 +78,8 @@ async def answered[Q](
     context = context_of(request)
     try:
         items, timeout_s = form.asked(question)
-        claim_of(request).hold_items(items.values())
-        answers = context.answers = await ask_within_limits(service, items, timeout_s, context.headers)
+        claim = claim_of(request)
+        answers = context.answers = await ask_within_limits(service, claim, items, timeout_s, context.headers)
     except InvalidInput as error:
         return form.refusal(error)
     except Overloaded as error:
@@ -90,11 +90,13 @@ async def answered[Q](
 
 
 async def _parse_body[Q](form: Form[Q], body: bytes, service: Service) -> Q:
+    # Checking files does not hold the GIL for long, and costs far less than copying them to the parser's process.
+    is_large_upload = len(body) > LARGE_BYTES and form.is_upload(body)
+    if is_large_upload and service.plan.pool.is_pixels:
+        return await service.parser.in_thread(form.read, body)
     if len(body) <= LARGE_BYTES and form.has_many_images(body):
         return await service.parser.in_thread(form.read, body)
-
-    # Checking files does not hold the GIL for long, and costs far less than copying them to the parser's process.
-    if len(body) > LARGE_BYTES and form.is_upload(body):
+    if is_large_upload:
         return await asyncio.to_thread(form.read, body)
     return await service.parser.parsed(form.read, body)
 

@@ -9,6 +9,7 @@ import numpy as np
 from coe.errors import InvalidInput
 from coe.members.token_limits import LengthGuard, too_long_problem
 from coe.router.queries import Unanswered
+from coe.serving.http.byte_budget import Claim
 from coe.serving.http.parsed_items import ParsedItems
 from coe.serving.http.protocol import Service, TooLarge, spent_of, with_test_mark
 from coe.serving.http.text_counts import REJECTED_TEXTS
@@ -19,9 +20,14 @@ MAX_CHARS_IN_EVENT_LOOP = 2**15
 
 
 async def ask_within_limits(
-    service: Service, items: Mapping[str, np.ndarray], timeout_s: float, headers: Mapping[str, str]
+    service: Service, claim: Claim, items: Mapping[str, np.ndarray], timeout_s: float, headers: Mapping[str, str]
 ) -> list[Answer | Unanswered]:
-    """Return the answers to a request that passes `reject_long_texts`. Every protocol asks the router this way."""
+    """Return the answers to a request that fits its claim and passes `reject_long_texts`.
+
+    Every protocol asks the router this way.
+    """
+    claim.hold_items(items.values())
+
     guard = service.length_guard
     if guard is not None and sum(len(item[0]) for item in items.values()) > MAX_CHARS_IN_EVENT_LOOP:
         await service.parser.count_tokens_in_thread(reject_long_texts, guard, items)

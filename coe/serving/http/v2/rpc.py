@@ -166,7 +166,8 @@ class V2Rpc:
             claim.reserve(len(body))
             max_items = self._service.access.max_items
             request = await self._service.parser.parsed(parsed, body, model, self._fresh_ids, max_items)
-            answers = await ask_within_limits(self._service, request.items, min(request.timeout_s, header_s), metadata)
+            timeout_s = min(request.timeout_s, header_s)
+            answers = await ask_within_limits(self._service, claim, request.items, timeout_s, metadata)
         except Overloaded as refusal:
             raise Failed(503, str(refusal), rejection_headers(refusal)) from None
         finally:
