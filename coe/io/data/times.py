@@ -21,6 +21,12 @@ _DATE = re.compile(r"[^\W_]+\W+[^\W_]+\W+[^\W_].{0,60}")
 """A short text of at least three parts. dateutil would complete ``May`` or ``2026`` to a date."""
 _MISREAD_BY_DATEUTIL = re.compile(r"@|(?<=/\d{4}):|(GMT|UTC)\s*(?=[+-])", re.IGNORECASE)
 """The marks before the time in Kibana's and Apache's formats, and ``GMT`` in ``GMT+1``, which would flip the sign."""
+_NAME_AFTER_OFFSET = re.compile(
+    r"(?P<time>(?::\d\d(?:[.,]\d+)?|[ap]\.?m\.?) ?(?:GMT|UTC)?[+-]\d\d?:?(?:\d\d)?)\s+[^\d\s].*", re.IGNORECASE
+)
+"""A time and its offset, followed by the zone's name, as in Go and JavaScript."""
+_CLOCK_WITHOUT_COLON = re.compile(r"[^:]{0,30}\d[T\s_]\d\d?[-.]\d\d(?!\d)", re.IGNORECASE)
+"""A date with a time such as ``12-45-15``, whose minutes would be read as an offset."""
 _DOTTED_DATE = re.compile(r"\d\d?\.\s*\d\d?\.")
 _NUMBER = re.compile(r"-?\d+(?:[.,]\d+)?(?:e[+-]?\d+)?", re.IGNORECASE)
 _GROUPED = re.compile(r"\d{1,3}(?:[., \u00a0\u202f]\d{3}){0,5}")
@@ -36,12 +42,16 @@ def parse_moment(text: str, *, day_first: bool = False) -> datetime | None:
         day_first: Read ``01/02/2026`` as February 1 instead of January 2.
     """
     text = text.strip()
+    if _CLOCK_WITHOUT_COLON.match(text):
+        return None
+
     if text[:4].isdecimal():
         try:
             return datetime.fromisoformat(text)
         except ValueError:
             pass
 
+    text = _NAME_AFTER_OFFSET.sub(r"\g<time>", text)
     if not _DATE.fullmatch(text):
         return None
 

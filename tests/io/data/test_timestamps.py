@@ -21,6 +21,12 @@ NOON_S = 1_793_534_400
         "01/Nov/2026:12:00:00 +0000",
         "Nov 1, 2026 @ 12:00:00.000",
         "Sun Nov 01 2026 13:00:00 GMT+0100 (CET)",
+        "Sun Nov 01 2026 13:00:00 GMT+0100 (Central European Standard Time)",
+        "2026-11-01 12:00:00 +0000 UTC",
+        "2026-11-01 15:00:00.000000000 +0300 +03 m=+0.000012",
+        "Sun Nov 01 12:00:00 +0000 2026",
+        "01-Nov-2026 at 12:00",
+        "12:00 01-Nov-2026",
         "1 Nov 2026 7:00 AM EST",
         "1793534400.0",
         "1793534400000",
@@ -41,3 +47,8 @@ def test_all_readers_accept_the_same_spellings(tmp_path, text):
 )
 def test_a_value_that_is_ambiguous_or_no_time_is_not_guessed(value):
     assert parse_timestamp(value) is None
+
+
+@pytest.mark.parametrize("clock", ["T12-45-15", "T12-15", " 12-45-15+01:00", " 12.45", "_12-45-15", " 12.45.15"])
+def test_a_time_never_loses_its_minutes(clock):
+    assert parse_timestamp(f"2026-11-01{clock}") is None
