@@ -90,7 +90,9 @@ def canonical_name(name: str, memory_gib: float | None = None) -> str:
     if (listed := find(name, memory_gib)) is not None:
         return listed.name
 
-    words = re.findall(r"[A-Za-z0-9]+(?:\.[A-Za-z0-9]+)*", _FILLER.sub(" ", name))
+    # NVIDIA's device plugin writes a dot for the plus in a MIG profile. A minus there means another profile.
+    dotted = re.sub(r"(?<=\dgb)\+", ".", name)
+    words = re.findall(r"[A-Za-z0-9]+(?:\.[A-Za-z0-9]+)*", _FILLER.sub(" ", dotted))
     if memory_gib is not None and is_listed(name):
         words.append(f"{memory_gib:.0f}GB")
     return "-".join(words) or "GPU"

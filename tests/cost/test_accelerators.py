@@ -8,8 +8,8 @@ import pytest
 from hypothesis import given
 from hypothesis import strategies as st
 
-from coe.cost.accelerators import ACCELERATORS, AMBIGUOUS, accelerator, find, maker_of, ray_type
-from coe.cost.mig import gpu_fraction
+from coe.cost.accelerators import ACCELERATORS, AMBIGUOUS, accelerator, canonical_name, find, maker_of, ray_type
+from coe.cost.mig import gpu_fraction, mig_profile
 from coe.errors import InvalidInput
 from coe.serving.cluster.labels import label_value
 
@@ -117,6 +117,11 @@ def test_datasheet_values_are_plausible() -> None:
 )
 def test_the_maker_of_an_unlisted_gpu_follows_from_its_product_line(maker: str | None, names: list[str]) -> None:
     assert {maker_of(name) for name in names} == {maker}
+
+
+@pytest.mark.parametrize(("suffix", "in_plugin"), [("+gfx", ".gfx"), ("+me.all", ".me.all"), ("-me", "-me")])
+def test_a_mig_profile_keeps_the_name_that_the_device_plugin_gives_it(suffix: str, in_plugin: str) -> None:
+    assert mig_profile(canonical_name(f"RTX-PRO-6000-MIG-1g.24gb{suffix}")) == f"1g.24gb{in_plugin}"
 
 
 def test_a_mig_instance_is_a_share_of_its_own_gpus_slices() -> None:
