@@ -21,6 +21,7 @@ from filelock import BaseFileLock, FileLock
 
 from coe.errors import InvalidInput, Problem, Unavailable
 from coe.io.storage.user_folders import cache_path
+from coe.io.web.hub_files import download_hub_file
 
 SCHEMES = ("file", "http", "https", "s3", "gs", "hf")
 _URI = re.compile(r"([a-z][a-z0-9+.-]*)://", re.IGNORECASE)
@@ -128,10 +129,8 @@ def _from_hub(uri: str) -> Path:
     if found is None:
         raise InvalidInput(Problem("weights", "must be hf://owner/model/file", uri))
     try:
-        from huggingface_hub import hf_hub_download
+        return download_hub_file(found["repo"], found["file"], found["revision"])
     except ImportError:
         raise Unavailable(f"{uri}: needs huggingface_hub: pip install huggingface_hub") from None
-    try:
-        return Path(hf_hub_download(found["repo"], found["file"], revision=found["revision"]))
     except Exception as error:  # errors of the library, of its HTTP client, of the disk
         raise Unavailable(f"{uri} cannot be fetched: {str(error).splitlines()[0]}") from None

@@ -11,6 +11,7 @@ from pathlib import Path
 from typing import Any
 
 from coe.errors import Unavailable
+from coe.io.web.hub_files import download_hub_file
 from coe.members.students.gated_head import train_kernel_head
 from coe.members.students.linear_head import EncoderRecipe
 from coe.members.students.pretrained import E5, MAX_TOKENS, MINILM, T5
@@ -38,18 +39,17 @@ class SentenceEncoder(EncoderRecipe, PretrainedRecipe):
         return is_remote or "hypothesis" in reference.options or reference.is_prompted
 
     def write_encoder(self, data: TrainingSet, folder: Path) -> None:  # noqa: ARG002
-        from huggingface_hub import hf_hub_download
         from tokenizers import Tokenizer
 
         from coe.members.runners.encoder_runner import GRAPH, save_tokenizer
 
         try:
-            graph = hf_hub_download(MODEL, "onnx/model_quantized.onnx", revision=REVISION)
-            tokenizer = hf_hub_download(MODEL, "tokenizer.json", revision=REVISION)
+            graph = download_hub_file(MODEL, "onnx/model_quantized.onnx", REVISION)
+            tokenizer = download_hub_file(MODEL, "tokenizer.json", REVISION)
         except Exception as error:  # the hub's errors have no common base class
             raise Unavailable(f"{MODEL} cannot be downloaded ({type(error).__name__})") from error
         shutil.copyfile(graph, folder / GRAPH)
-        save_tokenizer(Tokenizer.from_file(tokenizer), MAX_TOKENS, folder)
+        save_tokenizer(Tokenizer.from_file(str(tokenizer)), MAX_TOKENS, folder)
 
     def write_float16(self, trained: Path, folder: Path) -> None:
         from coe.members.hub import checkpoint

@@ -11,6 +11,7 @@ from pathlib import Path
 from coe.cost.weight_bits import BYTES_OF_BITS, bits_in
 from coe.errors import InvalidInput, Problem
 from coe.io.storage.files import read_text
+from coe.io.web.hub_files import download_hub_file
 from coe.placement.servers.engine_settings import ServerCommand
 from coe.placement.servers.model_size import ModelSize, from_config, from_parameters
 
@@ -55,15 +56,15 @@ def _in_folder(folder: Path, bits: int | None) -> ModelSize | None:
 
 def _fetched(name: str, revision: str | None, where: str) -> Path | None:
     """The folder in the hub's cache with the model's description; None for a model that has none."""
-    from huggingface_hub import constants, errors, hf_hub_download  # imported here, since it takes a while
+    from huggingface_hub import constants, errors  # imported here, since it takes a while
 
     billions = re.search(r"(?<![a-z\d.])\d+(\.\d+)?[bm]\b", name, re.IGNORECASE)
     without = f"to plan without the Hub, specify its size: `parameters: {billions[0].upper() if billions else '8B'}`"
     try:
-        config = hf_hub_download(name, CONFIG, revision=revision)
+        config = download_hub_file(name, CONFIG, revision)
         with suppress(errors.EntryNotFoundError):
-            hf_hub_download(name, INDEX, revision=revision)
-        return Path(config).parent
+            download_hub_file(name, INDEX, revision)
+        return config.parent
     except errors.GatedRepoError:
         rule = "has a license that must be accepted first"
         remedy = f"accept it at {constants.ENDPOINT}/{name}, and set HF_TOKEN here and on the nodes"

@@ -55,6 +55,7 @@ from coe.types.notes import Note, NoteCode
 
 __all__ = ["Check", "LabeledAccuracy"]  # pickles may name both in this module
 
+_MISSING_STUDENT = "A student is missing, so a cheaper plan may exist. The warnings give the cause."
 _FLEET_CODES: tuple[NoteCode, ...] = (
     "measured_timings",
     "awaiting_evidence",
@@ -291,6 +292,7 @@ class Check(CheckFindings):
             recall_warning(self.plan.workload, self.recall_losses),
             self.placement(),
             *(note for note in self.notes if note.code == "cheaper_option"),
+            _MISSING_STUDENT if any(note.code == "student_not_trained" for note in self.notes) else "",
             paid_capacity_line(self.plan),
             *owned_fleet_lines(self.owned_fleet, self.plan),
         ]

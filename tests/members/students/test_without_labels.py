@@ -94,6 +94,7 @@ def test_students_never_train_on_rows_that_certify(folder, monkeypatch):
     assert (
         "student-first-trees was not trained (ZeroDivisionError): division by zero" in project.stages.students.notes()
     )
+    assert "A student is missing, so a cheaper plan may exist" in project.check().summary_text()
     held_out = project.data.x[project.predictions().splits == "certification"]
     assert 1100 < len(training_sets[0].x) == 2000 - len(held_out)
     assert not set(content_hashes(training_sets[0].x)) & set(content_hashes(held_out))

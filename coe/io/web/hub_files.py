@@ -1,0 +1,17 @@
+"""Downloads from the Hugging Face Hub."""
+
+from __future__ import annotations
+
+from pathlib import Path
+
+MAX_METADATA_TIMEOUT_S = 600
+"""Some mirrors advise a timeout of years, which overflows in the Hub's HTTP client."""
+
+
+def download_hub_file(repository: str, name: str, revision: str | None) -> Path:
+    """Return the path of a repository's file in the Hub client's cache, after downloading it if necessary."""
+    from huggingface_hub import constants, hf_hub_download  # a slow import
+
+    # The client prefers this setting to the timeout that a caller passes.
+    constants.HF_HUB_ETAG_TIMEOUT = min(constants.HF_HUB_ETAG_TIMEOUT, MAX_METADATA_TIMEOUT_S)
+    return Path(hf_hub_download(repository, name, revision=revision))
