@@ -8,8 +8,12 @@ from unittest import mock
 import pytest
 
 from benchmarks.service.disturbances.virtual import with_workload
+from coe.errors import Stale
+from coe.members.code import check_unchanged
 from coe.serving.cluster import smoke_check
+from coe.serving.cluster.service import _reason
 from coe.serving.cluster.smoke_check import exception_in
+from coe.types import Member
 from tests.serving.test_hosted import planned
 
 TRACEBACK = """\x1b[36mray::ServeReplica:shop:small@here.handle_request()\x1b[39m (pid=77, ip=127.0.0.1)
@@ -17,12 +21,16 @@ TRACEBACK = """\x1b[36mray::ServeReplica:shop:small@here.handle_request()\x1b[39
     def one(batch): return [json.loads(text)["age"] for text in batch[:, 0]]
 json.decoder.JSONDecodeError: Expecting value: line 1 column 1 (char 0)
 """
+WRAPPER = 'RuntimeError: Traceback (most recent call last):\n  File "replica.py", line 1, in load\n    load()\n'
+ONNX_FAILURE = "onnxruntime.capi.onnxruntime_pybind11_state.Fail: [ONNXRuntimeError] : 1 : FAIL : no such file"
 
 
 @pytest.mark.parametrize(
     ("message", "exception"),
     [
         (TRACEBACK, "json.decoder.JSONDecodeError: Expecting value: line 1 column 1 (char 0)"),
+        (f"{WRAPPER}{ONNX_FAILURE}\nNote: see the log\n", ONNX_FAILURE),
+        (f"{TRACEBACK}\nDuring handling, another exception occurred:\n\n{WRAPPER}shop.no_stock\n", "shop.no_stock"),
         ("RuntimeError: broken\n  and more of it\n", "RuntimeError: broken"),
         ("the node is gone\n", "the node is gone"),
         ("", ""),
@@ -30,6 +38,14 @@ json.decoder.JSONDecodeError: Expecting value: line 1 column 1 (char 0)
 )
 def test_the_exception_is_found(message: str, exception: str) -> None:
     assert exception_in(message) == exception
+
+
+def test_a_failed_start_shows_all_lines_of_our_own_error(tmp_path) -> None:
+    with pytest.raises(Stale) as raised:
+        check_unchanged(Member(name="large", runner="callable", model="json:loads", sha256="0" * 64), tmp_path)
+
+    assert "`coe check`" in str(raised.value)
+    assert _reason(f"{WRAPPER}coe.errors.Stale: {raised.value}\nand more\n") == f"{raised.value}\nand more"
 
 
 @pytest.mark.parametrize(("restarts", "waits_s"), [(False, []), (True, [smoke_check.CALL_S, None])])

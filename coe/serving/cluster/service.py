@@ -347,8 +347,10 @@ def _why_failed(application: dict[str, Any]) -> str:
 
 def _reason(message: str) -> str:
     """The exception in a deployment's message; one of ours with all its lines."""
-    _, found, ours = message.rpartition("\ncoe.errors.Unavailable: ")
-    return ours.strip() if found else exception_in(message)
+    exception = exception_in(message)
+    if not exception.startswith("coe.errors."):
+        return exception
+    return message[message.rindex(exception) :].partition(": ")[2].strip()
 
 
 def _last_lines(message: str, lines: int = 12) -> str:

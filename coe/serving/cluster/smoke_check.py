@@ -43,7 +43,9 @@ CALL_S = 5.0
 HUNG = "TimeoutError: its replica hung or crashed"
 _DRAWS_PER_REPLICA = 5
 """Without broadcasts, Serve chooses the replicas at random. So many calls miss one about once in 150 times."""
-_LAST_LINE = re.compile(r"^[\w.]*(?:Error|Exception|Exit|Interrupt|Problem|InvalidInput|Unavailable)\b.*", re.MULTILINE)
+_AFTER_FRAMES = re.compile(r'^  File "[^\n]*\n(?:[ \t][^\n]*\n|\n)*+([^\W\d][\w.<>]*(?::.*)?)$', re.MULTILINE)
+"""An exception in a traceback: the first line after the frames that is not indented."""
+_EXCEPTION_LINE = re.compile(r"^(?:[\w<>]+\.)*[A-Z]\w*: .*", re.MULTILINE)
 
 
 @outside_event_loop
@@ -211,6 +213,9 @@ def _model_handles(
 
 
 def exception_in(message: str) -> str:
-    """The last exception that a message with tracebacks names, such as ``KeyError: 'age'``; else its last line."""
-    named = _LAST_LINE.findall(message)
-    return (named or message.strip().splitlines() or [""])[-1]
+    """Return the exception of a message's last traceback, whatever its name, such as ``KeyError: 'age'``.
+
+    Without a traceback, this is the last line in the form of an exception, or else the last line.
+    """
+    lines = _AFTER_FRAMES.findall(message) or _EXCEPTION_LINE.findall(message) or message.strip().splitlines()
+    return str(lines[-1]) if lines else ""
