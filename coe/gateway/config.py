@@ -14,7 +14,6 @@ from __future__ import annotations
 
 import hashlib
 import json
-import os
 import re
 from collections.abc import Mapping
 from pathlib import Path
@@ -26,6 +25,7 @@ from coe.errors import InvalidInput, Problem
 from coe.gateway.routes.config import Route, route_from
 from coe.io.storage import files
 from coe.io.storage.migrations.project_file import migrate_route
+from coe.io.web.api_keys import clean_key, key_in_variable
 from coe.members.servers.status import ServerStatus
 from coe.types import Access, FrozenModel, LedgerLimits, Name, NotNegative, Positive, TokenPrice
 from coe.types.base import ExtendedModel
@@ -200,10 +200,11 @@ def key_of(model: LanguageModel, where: str) -> str | None:
         if not Path(model.key).exists():
             remedy = "mount the secrets file where the gateway runs"
             raise InvalidInput(Problem(f"{where}.key", f"{model.key}: No such file or directory", remedy=remedy))
-        key = _key_in(files.read_text(Path(model.key)), f"{where}.key", model.key)
+        line = _key_in(files.read_text(Path(model.key)), f"{where}.key", model.key)
+        key = clean_key(line, f"{where}.key", model.key)
     else:
-        key = os.environ.get(model.key, "").strip()
-    if not key or not key.isprintable() or not key.isascii():
+        key = key_in_variable(model.key, f"{where}.key")
+    if not key:
         remedy = "set it in the environment of the gateway (for Ray Serve: on the cluster's nodes, before Ray starts)"
         raise InvalidInput(Problem(f"{where}.key", f"{model.key} does not contain a key", remedy=remedy))
     return key

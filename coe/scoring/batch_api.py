@@ -21,6 +21,7 @@ import orjson
 from numpy.typing import NDArray
 
 from coe.errors import Unavailable
+from coe.io.web.api_keys import quoted_reply
 from coe.members.runners.openai_runner import ParsedReply
 from coe.scoring.hosted import HostedModel
 from coe.scoring.items import Items
@@ -348,7 +349,7 @@ class BatchApi:
 
             if response.is_success:
                 return response
-            reason = f"{response.status_code} {' '.join(response.text.split())[:300]}"
+            reason = f"{response.status_code} {quoted_reply(response.text, response.request.headers, 300)}"
             if response.status_code == httpx.codes.NOT_FOUND:
                 raise _NotFound(str(self._error(f"{method} {path}: {reason}")))
             if response.is_client_error and response.status_code != httpx.codes.TOO_MANY_REQUESTS:

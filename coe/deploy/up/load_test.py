@@ -21,6 +21,7 @@ import orjson
 
 from coe.errors import Command, Unavailable
 from coe.io.data.dataset import DataSet
+from coe.io.web.api_keys import clean_key
 from coe.io.web.load import Post, open_loop
 from coe.io.web.request_context import TEST_HEADER
 from coe.types import MISSING_VOTE
@@ -59,6 +60,7 @@ def drive(
         Unavailable: The service does not become ready, or answers no query. Such a run says nothing about the models.
     """
     url = url.rstrip("/")
+    token = clean_key(token, "--token", "the token") or None
     clock_offset_s = _clock_offset_s(_wait_until_ready(url, ready_within_s))
     data = _align_classes(url, data, token)
 

@@ -13,6 +13,7 @@ from coe.errors import Command, InvalidInput, Problem, Unavailable
 from coe.gateway.project.log_files import entries
 from coe.gateway.routes.logs import read_log
 from coe.io.llm.bodies import object_in
+from coe.io.web.api_keys import clean_key
 from coe.io.web.load import Post, open_loop
 from coe.placement.simulator.arrivals import poisson, stream
 from coe.project.folder import ProjectFolder
@@ -47,8 +48,7 @@ def bench_routes(
     rate = load or project_load(project).peak_per_s
     if not url.startswith(("http://", "https://")):
         raise InvalidInput(Problem("--url", "must be a URL such as http://127.0.0.1:8000", url))
-    if token and not token.isprintable():
-        raise InvalidInput(Problem("--token", "must be one line of text"))
+    token = clean_key(token, "--token", "the token")
     due_s = poisson(stream(0, "arrivals"), rate, seconds or SECONDS)
     requests = map(made_up, range(len(due_s))) if log is None else (c.request for c in read_log(entries([log])))
     route, at = next(iter(project.file.routes)), urlsplit(url)

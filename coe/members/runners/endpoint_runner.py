@@ -20,7 +20,6 @@ Tensors are sent in binary where the endpoint supports it.
 from __future__ import annotations
 
 import json
-import os
 import re
 from collections.abc import Sequence
 from contextlib import suppress
@@ -36,6 +35,7 @@ from coe.errors import InvalidInput, Problem, Unavailable, model_location
 from coe.io.data.labels import listed
 from coe.io.data.records import as_numbers
 from coe.io.data.tensor_bytes import DTYPES, decoded, encoded, is_fractional
+from coe.io.web.api_keys import key_in_variable, quoted_reply
 from coe.members.base import Batch, Runner
 from coe.members.column_tensors import DATATYPES, TABLE, ColumnTensors
 from coe.members.runners.output_reader import OutputReader
@@ -83,7 +83,7 @@ class EndpointRunner(Runner):
                 Problem(
                     f"{self._where}: options: {'.'.join(str(part) for part in e['loc'])}",
                     e["msg"][:1].lower() + e["msg"][1:],
-                    "" if e["loc"] == ("key",) else repr(e["input"])[:80],
+                    "" if "key" in str(e["loc"]) else repr(e["input"])[:80],
                     f"known: {', '.join(EndpointOptions.model_fields)}" if e["type"] == "extra_forbidden" else "",
                 )
                 for e in error.errors()
@@ -106,7 +106,7 @@ class EndpointRunner(Runner):
         """Read the model's inputs and outputs from the endpoint; `InvalidInput` where they do not fit the pool."""
         headers = {}
         if self._options.key is not None:
-            token = os.environ.get(self._options.key)
+            token = key_in_variable(self._options.key, f"{self._where}: key")
             if not token:
                 remedy = "export it on every node that calls this model"
                 raise self._invalid(f"{self._options.key} is not set", remedy=remedy)
@@ -294,7 +294,10 @@ class EndpointRunner(Runner):
         except ValueError:
             found = None
         if not isinstance(found, dict):
-            raise self._invalid(f"{response.url} must implement the Open Inference Protocol", response.text[:100])
+            raise self._invalid(
+                f"{response.url} must implement the Open Inference Protocol",
+                quoted_reply(response.text, response.request.headers, 100),
+            )
         return found
 
     def _sent(self, method: str, url: str, **request: Any) -> httpx.Response:
@@ -306,7 +309,7 @@ class EndpointRunner(Runner):
             found = f"{type(error).__name__}: {error}"
             raise Unavailable(f"{self._where}: {url} is not responding: {found}") from error
         if not response.is_success:
-            message = " ".join(response.text.split())[:300]
+            message = quoted_reply(response.text, response.request.headers, 300)
             raise Unavailable(f"{self._where}: {url} rejected the request: {response.status_code} {message}")
         return response
 

@@ -21,7 +21,6 @@ is thus asked in one way for its certificate and in service.
 from __future__ import annotations
 
 import json
-import os
 import random
 import time
 from collections.abc import Callable, Mapping
@@ -43,6 +42,7 @@ from coe.io.llm.dialect import Dialect
 from coe.io.llm.reply_classes import Classes, class_reader
 from coe.io.llm.retry_after import retry_after_s
 from coe.io.llm.thinking import strip_thinking
+from coe.io.web.api_keys import key_in_variable, quoted_reply
 from coe.members.base import Batch, BatchReply, Runner, row_numbers
 from coe.members.hub.classes import class_words
 from coe.members.remote import resolved
@@ -146,10 +146,10 @@ class OpenAIRunner(Runner):
         """Open connections, without sending a request. `InvalidInput` where the key's variable is not set."""
         options, headers = self._options, dict[str, str]()
         if options.api_key_env is not None:
-            key = os.environ.get(options.api_key_env)
+            where = f"{self._where}: options: api_key_env"
+            key = key_in_variable(options.api_key_env, where)
             if not key:
                 remedy = "export it: on this machine for `coe check` and `coe score`, and on the router's node before Ray starts"
-                where = f"{self._where}: options: api_key_env"
                 raise InvalidInput(Problem(where, f"{options.api_key_env} is not set", remedy=remedy))
             headers.update([self.address.key_header(key)])
         if options.items_file is not None:
@@ -269,7 +269,7 @@ class OpenAIRunner(Runner):
             data = response.json()
             return self.understood(data), None
         except (ValueError, KeyError, TypeError, IndexError) as error:
-            shown = " ".join(response.text.split())[:200]
+            shown = quoted_reply(response.text, response.request.headers, 200)
             failure = f"the response is not a chat completion ({_line(error)}): {shown}"
             has_usage = isinstance(data, dict) and bool(data.get("usage"))
             usage, unpriced = self._billed(data) if has_usage else (NOTHING_BILLED, 0)
@@ -342,7 +342,7 @@ def _options(member: Member) -> OpenAIOptions:
             Problem(
                 f"{where}: {'.'.join(str(part) for part in e['loc'])}",
                 e["msg"][:1].lower() + e["msg"][1:],
-                "" if e["type"] == "missing" else repr(e["input"])[:60],
+                "" if e["type"] == "missing" or "key" in str(e["loc"]) else repr(e["input"])[:60],
                 f"known: {known}" if e["type"] == "extra_forbidden" else "",
             )
             for e in error.errors()
@@ -350,7 +350,7 @@ def _options(member: Member) -> OpenAIOptions:
 
 
 def _refusal(response: httpx.Response) -> str:
-    return f"{response.status_code} {' '.join(response.text.split())[:200]}"
+    return f"{response.status_code} {quoted_reply(response.text, response.request.headers, 200)}"
 
 
 def _line(error: Exception) -> str:

@@ -22,6 +22,7 @@ from ray.serve.config import HTTPOptions
 from ray.serve.schema import ServeApplicationSchema, ServeDeploySchema
 
 from coe.errors import Unavailable
+from coe.io.web.api_keys import clean_key
 from coe.serving.cluster import private_api, private_controller
 from coe.serving.cluster.capabilities import uses_private_apis
 from coe.serving.cluster.nodes import HEAD, living
@@ -191,4 +192,5 @@ def _request(method: str, url: str, body: str | None) -> dict[str, Any]:
 def _read_token() -> str:
     """Return the cluster's token from the places that Ray documents, or an empty string."""
     path = Path(os.environ.get("RAY_AUTH_TOKEN_PATH", "~/.ray/auth_token")).expanduser()
-    return os.environ.get("RAY_AUTH_TOKEN") or (path.read_text(encoding="utf-8").strip() if path.is_file() else "")
+    text = os.environ.get("RAY_AUTH_TOKEN") or (path.read_text(encoding="utf-8") if path.is_file() else "")
+    return clean_key(text, "RAY_AUTH_TOKEN", "Ray's token")
