@@ -2,24 +2,22 @@
 
 from __future__ import annotations
 
-import ast
 import hashlib
 import importlib
 import importlib.util
 import json
 import sys
 import time
-from collections.abc import Callable, Iterator
-from functools import lru_cache
+from collections.abc import Callable
 from importlib.machinery import ModuleSpec
 from pathlib import Path
 from types import ModuleType
 from typing import Any
 
-from coe.errors import InvalidInput, Problem, Stale
-from coe.members.hub.source import Source
+from coe.errors import Command, InvalidInput, Problem, Stale
 from coe.members.own_modules import OwnModules, modules_under
-from coe.members.remote import forget, is_uri, resolved
+from coe.members.parts import ModelParts, with_imports
+from coe.members.remote import forget, is_uri
 from coe.types import Member
 from coe.utils.plugins import import_path
 
@@ -111,11 +109,11 @@ def imported(member: Member, base_dir: Path, path: str | None = None) -> Callabl
     try:
         return import_path(path, f"model of model '{member.name}'")
     finally:  # a failed import leaves the modules that it has imported so far
-        finder.track(_with_imports(finder.imported_files(), base_dir.resolve()))
+        finder.track(with_imports(finder.imported_files(), base_dir.resolve()))
 
         # A function usually reads its weights when its module is imported.
         if member.runner == "callable" and member.weights and not is_uri(member.weights):
-            finder.track(weight_files(member, base_dir))
+            finder.track(ModelParts(member, base_dir).weights)
 
 
 def imported_module(name: str, member: Member, base_dir: Path) -> ModuleType:
@@ -135,7 +133,6 @@ def fingerprint(member: Member, base_dir: Path) -> str:
     import. The predictions that a table member replays count as its weights. Other files that a function reads are left out,
     unless the member names them as its weights.
     """
-    make_importable(base_dir)
     threshold = [] if member.threshold is None else [member.threshold]
     keys = ("precision", "engine", "score", "image", "preprocess", "logged")
     variant = [{key: value} for key in keys if (value := getattr(member, key))]
@@ -147,7 +144,7 @@ def fingerprint(member: Member, base_dir: Path) -> str:
     facts = json.dumps(
         [member.runner, member.model, member.options, *threshold, *columns, *variant], sort_keys=True, default=str
     )
-    paths = _files(member, base_dir)
+    paths = source_files(member, base_dir)
     try:
         states = [path.stat() for path in paths]
         key = facts, *((str(path), s.st_ino, s.st_size, s.st_mtime_ns) for path, s in zip(paths, states, strict=True))
@@ -180,108 +177,21 @@ def check_unchanged(member: Member, base_dir: Path) -> None:
     is_copy = member.weights is not None and is_uri(member.weights) and forget(member.weights)
     if is_copy and fingerprint(member, base_dir) == member.sha256:  # this node had an older copy
         return
-    files = ", ".join(str(path) for path in _files(member, base_dir)) or "`model` of '{member.name}'"
-    remedy = "restore the certified files, or run predict, certify and plan again with the current model"
+    files = ", ".join(str(path) for path in source_files(member, base_dir)) or f"`model` of '{member.name}'"
+    remedy = f"restore the certified files, or run `{Command('check')}` to certify the current model, and deploy it"
     rule = "its code or weights have changed since the plan was made, so its accuracy is unknown"
     raise Stale(Problem(f"model '{member.name}'", rule, files, remedy))
 
 
-def model_files(member: Member) -> list[str]:
-    """Return a member's `weights`, with the files of the option ``then`` and of a pickled `preprocess`."""
-    if member.traits.is_deployment:
-        named = (member.options.get("bound"), None if member.model else member.options.get("call"))
-        return [str(name) for name in named if name is not None]
-
-    pieces = member.options.get("then", ()) if member.runner == "sklearn" else ()
-    if member.preprocess is not None and ":" not in member.preprocess:
-        pieces = (member.preprocess,)
-    return [member.weights, *map(str, pieces)] if member.weights else []
-
-
-def weight_files(member: Member, base_dir: Path) -> list[Path]:
-    """The weights: files, all files of a folder, or an ONNX graph with the external data beside it (``model.onnx.data``)."""
-    return [path for name in model_files(member) for path in _files_at(resolved(name, base_dir), member)]
-
-
-def _files_at(path: Path, member: Member) -> list[Path]:
-    if path.is_dir():
-        # What is hidden or compiled is not sent to a cluster. Stored fingerprints of hub models include it below the top level.
-        depth = 1 if member.runner == "transformers" else None
-        parts = {p: p.relative_to(path).parts[:depth] for p in sorted(path.rglob("*")) if p.is_file()}
-        return [p for p, own in parts.items() if not any(n.startswith(".") or n == "__pycache__" for n in own)]
-    is_graph = member.runner in ("onnx", "transformers")
-    beside = [path.with_name(path.name + ending) for ending in (".data", "_data")] if is_graph else []
-    return [path, *(p for p in beside if p.is_file())]
-
-
 def source_files(member: Member, base_dir: Path) -> list[Path]:
-    """Return the files whose content is part of a member's fingerprint."""
+    """Return the files whose content is part of a member's fingerprint: its `ModelParts.files`, and then its code."""
     make_importable(base_dir)
-    return _files(member, base_dir)
+    parts = ModelParts(member, base_dir)
+    files = parts.files
 
-
-def _files(member: Member, base_dir: Path) -> list[Path]:
-    """Weights, replayed predictions and source files of a member, in that order."""
-    paths = weight_files(member, base_dir)
-    if member.runner == "transformers":
-        paths += [file for path in Source(member, base_dir).companions() for file in _files_at(path, member)]
-    if member.runner == "table" and "predictions" in member.options:
-        paths.append(resolved(str(member.options["predictions"]), base_dir))
-    if member.traits.is_server:
-        paths += [file for name in member.options.get("files", ()) for file in _files_at(base_dir / name, member)]
-    if member.traits.is_chat and member.options.get("items_file"):
-        paths.append(resolved(str(member.options["items_file"]), base_dir))
-    modules = [path.partition(":")[0] for path in (member.model, member.runner, member.preprocess or "") if ":" in path]
-    if member.runner == "sklearn":
-        modules += [str(name).rpartition(".")[0] for name in member.options.get("trusted", ())]
-    if member.runner in ("sklearn", "torch") and not member.model:
-        modules += map(str, member.options.get("modules", ()))
-    specs = [_spec(module, member) for module in modules]
-    return paths + _with_imports([Path(s.origin) for s in specs if s.has_location and s.origin], base_dir.resolve())
-
-
-def _with_imports(sources: list[Path], folder: Path) -> list[Path]:
-    """Source files, and those in the folder that they import, directly or indirectly."""
-    found = dict.fromkeys(sources)
-    waiting = list(found)
-    while waiting:
-        source = waiting.pop(0)
-        if source.suffix == ".py" and source.is_relative_to(folder):
-            new = [path for path in _imports(source, folder) if path not in found]
-            found.update(dict.fromkeys(new))
-            waiting += dict.fromkeys(new)
-    return list(found)
-
-
-@lru_cache(maxsize=4096)
-def _import_statements(code: bytes) -> tuple[ast.AST, ...]:
-    """Return the imports anywhere in a module. Many models may share one, and each needs its fingerprint often."""
-    tree = ast.parse(code)
-    return tuple(node for node in ast.walk(tree) if isinstance(node, ast.Import | ast.ImportFrom))
-
-
-def _imports(source: Path, folder: Path) -> Iterator[Path]:
-    """Return the folder's files that a module imports anywhere in its code. A checkout of coe counts as installed."""
-    try:
-        statements = _import_statements(source.read_bytes())
-    except OSError, SyntaxError, ValueError:  # reported when the file is loaded
-        return
-    for node in statements:
-        if isinstance(node, ast.Import):
-            names, start = [alias.name for alias in node.names], folder
-        elif isinstance(node, ast.ImportFrom):
-            names = [".".join(filter(None, (node.module, alias.name))) for alias in node.names]
-            start = source.parents[node.level - 1] if node.level else folder
-        else:
-            continue
-        for name in names:
-            if start == folder and name.partition(".")[0] == "coe":
-                continue
-
-            place = start
-            for part in name.split("."):
-                place = place / part
-                yield from (path for path in (place.with_suffix(".py"), place / "__init__.py") if path.is_file())
+    specs = [_spec(module, member) for module in parts.modules]
+    sources = [Path(spec.origin) for spec in specs if spec.has_location and spec.origin]
+    return files + with_imports(sources, base_dir.resolve())
 
 
 def _spec(module: str, member: Member) -> ModuleSpec:

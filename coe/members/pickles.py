@@ -31,7 +31,8 @@ from typing import IO, Any
 
 from coe.errors import InvalidInput, Problem, model_location
 from coe.io.storage.compression import decompressed
-from coe.members.code import imported, imported_module, model_files
+from coe.members.code import imported, imported_module
+from coe.members.parts import weight_names
 from coe.members.remote import forget, is_uri, resolved
 from coe.types import Member
 
@@ -48,10 +49,10 @@ def is_pickle(name: str) -> bool:
 def pickled_files(member: Member) -> list[str]:
     """The files of a member that may run code when they are loaded."""
     if member.traits.is_deployment:
-        return model_files(member)
+        return weight_names(member)
     if member.runner not in ("sklearn", "torch", "callable") or member.model or not member.options.get("pickle"):
         return []
-    return [name for name in model_files(member) if not name.lower().endswith(".skops")]
+    return [name for name in weight_names(member) if not name.lower().endswith(".skops")]
 
 
 def is_elsewhere(name: str) -> bool:

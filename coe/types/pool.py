@@ -185,11 +185,6 @@ class Member(ExtendedModel):
         return self.traits.loads_hub_model and has_placeholder and not self.options.get("head")
 
     @property
-    def file_references(self) -> dict[str, Any]:
-        """The fields that can name its files and modules, which a node needs."""
-        return self.model_dump(include={"runner", "model", "weights", "options", "preprocess"})
-
-    @property
     def computes_in(self) -> Precision:
         """The effective precision: `precision`, or the one that `options` implies."""
         return self.precision or ("float16" if self.traits.loads_hub_model and self.options.get("half") else "float32")

@@ -37,7 +37,7 @@ def served(opened: Any, inputs: list[Any]) -> list[str]:
     member = member.model_copy(update={"sha256": fingerprint(member, Path())})
     records = RecordReader(pool.columns, pool.ignored_columns) if pool.columns else None
     node, found = Path(tempfile.mkdtemp(dir="..")).resolve(), []
-    for file in travelling(ProjectFolder(), [member.model_dump()]).needed:
+    for file in travelling(ProjectFolder(), [member]).needed:
         (node / file).parent.mkdir(parents=True, exist_ok=True)
         shutil.copy(file, node / file)
     with closing(make_runner(member, pool, node)) as runner:

@@ -24,6 +24,7 @@ from coe.io.data.audio import FOR_AUDIO
 from coe.io.storage.proposed_keys import ModelKeys
 from coe.members.hub.quantization import quantization_method, quantized_error
 from coe.members.hub.source import CONFIG, Source, in_a_line, saved
+from coe.members.hub.tokenizer_file import with_stated_tokens
 from coe.members.label_scores import ADD_MULTI_LABEL, single_label_error
 from coe.members.runners.torch_runner import MADE_ANEW
 from coe.members.scores import not_a_score
@@ -121,19 +122,23 @@ def read_tokenizer(source: Source, config: Any) -> Any:
     folder = _folder_with("tokenizer", source)
     try:
         found = transformers.AutoTokenizer.from_pretrained(folder, **LOCAL)
-    except OSError, ValueError, TypeError:
+    except OSError, ValueError, TypeError, ImportError:
+        # transformers would advise tiktoken, which it tries next.
+        if any(folder.glob("*.model")) and find_spec("sentencepiece") is None:
+            rule = f"{source.name} has a SentencePiece tokenizer, whose package is not installed"
+            raise source.invalid(rule, remedy="pip install sentencepiece") from None
         if saved("tokenizer", folder):
             raise
         raise _missing("tokenizer", source) from None
     if source.member.sha256 is not None:
-        return found
+        return with_stated_tokens(found, source, folder)
     if found.vocab_files_names and not saved("tokenizer", folder):
         raise _missing("tokenizer", source)
     takes = getattr(config.get_text_config(), "vocab_size", None) or len(found)
     if len(found) < takes / 2 or (takes - len(found) > SPARE_TOKENS and takes % 4 and source.path is not None):
         raise _other_tokenizer(source, takes, f"one with {len(found):,}")
     check_token(source, config, found, found.vocab_size - 1)
-    return found
+    return with_stated_tokens(found, source, folder)
 
 
 def check_token(source: Source, config: Any, tokenizer: Any, token: int) -> None:

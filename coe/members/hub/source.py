@@ -8,7 +8,6 @@ from collections.abc import Sequence
 from contextlib import suppress
 from fnmatch import fnmatch
 from functools import cached_property
-from importlib.util import find_spec
 from pathlib import Path
 from typing import Any, Literal
 
@@ -19,7 +18,7 @@ from coe.io.storage import files
 from coe.io.storage.proposed_keys import ModelKeys
 from coe.io.storage.user_folders import cache_path
 from coe.members.remote import resolved
-from coe.types import FrozenModel, Member, Pool, PositiveCount
+from coe.types import FrozenModel, Member, PositiveCount
 from coe.types.variants import Variant
 
 HUB_S = 10.0
@@ -69,6 +68,8 @@ class HubOptions(FrozenModel):
     """The handling of a text with more tokens than the model reads."""
     top_label: bool = False
     """True takes the highest score of a model that was trained for several labels at once."""
+    tokenizer: Literal["file", "class"] | None = None
+    """Which to follow if `tokenizer.json` and the class in `tokenizer_config.json` give different tokens."""
     engine: Literal["fastest", "torch", "cuda_graphs", "onnxruntime", "tensorrt", "openvino", "compile"] = "fastest"
     half: bool = False
     """The same as `precision: float16`."""
@@ -342,16 +343,6 @@ class Source:
 def in_onnxruntime(member: Member, base_dir: Path) -> bool:
     """True where a member of the runner `transformers` needs ONNX Runtime on a GPU."""
     return Source(member, base_dir).variant.engine in ("onnxruntime", "tensorrt")
-
-
-def extras_of(member: Member, pool: Pool) -> set[str]:
-    """The further extras of `coe` with which a member runs on other machines as it was certified and timed on this one."""
-    wanted = {
-        "embeddings": "head" in member.options,
-        "timm": not pool.is_text and find_spec("timm"),
-        "openvino": member.options.get("engine", "fastest") in ("fastest", "openvino") and find_spec("openvino"),
-    }
-    return {extra for extra, is_wanted in wanted.items() if is_wanted and member.runner == "transformers"}
 
 
 def _names_below(folder: Path) -> list[str]:

@@ -44,7 +44,6 @@ from coe.io.data.labels import (
     with_names,
 )
 from coe.members.base import Batch, BatchReply, Runner
-from coe.members.code import weight_files
 from coe.members.devices.assignment import CPU, placed_on, spare_threads
 from coe.members.devices.fitness import GpuFitness, graph_fitness
 from coe.members.devices.onnx_session import session_of
@@ -53,6 +52,7 @@ from coe.members.images.geometry import Geometry, Pixels, stack_channels_first
 from coe.members.images.options import IMAGE_OPTIONS, cropped_pool, image_options, read_geometry, states_geometry
 from coe.members.images.steps import ImagePipeline, crop_steps
 from coe.members.label_scores import checked_scores, sigmoid_scores, single_label_error
+from coe.members.parts import ModelParts
 from coe.members.preprocessing import Step
 from coe.members.remote import resolved
 from coe.members.runners.one_answer import no_classifier
@@ -393,7 +393,7 @@ class OnnxRunner(Runner):
 
     def memory_gib(self) -> float:
         """Size of the graph's files: the weights, without activations."""
-        return sum(path.stat().st_size for path in weight_files(self._member, self._base_dir)) / GIB
+        return sum(path.stat().st_size for path in ModelParts(self._member, self._base_dir).weights) / GIB
 
 
 def _concatenate(items: Sequence[dict[str, NDArray[Any]]]) -> dict[str, NDArray[Any]]:

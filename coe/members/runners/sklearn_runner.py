@@ -36,10 +36,11 @@ from coe.io.storage.files import write_atomically
 from coe.io.storage.proposed_keys import ModelKeys
 from coe.members import pickles
 from coe.members.base import ANY_TEXT, Batch, BatchReply, Runner, text_column_key
-from coe.members.code import make_importable, model_files, weight_files
+from coe.members.code import make_importable
 from coe.members.features import named as given_names
 from coe.members.label_scores import checked_scores, sigmoid_scores, single_label_error
 from coe.members.loaded_files import load_once
+from coe.members.parts import ModelParts, weight_names
 from coe.members.remote import resolved
 from coe.members.runners.boosted_trees import BoostedTreesRunner
 from coe.members.runners.categories import Categories
@@ -245,7 +246,7 @@ class SklearnRunner(Runner):
         pickled = pickles.pickled_files(self._member)
         saved = [
             self._unpickled(name) if name in pickled else self._from_skops(resolved(name, self._base_dir))
-            for name in model_files(self._member)
+            for name in weight_names(self._member)
         ]
         model, self._class_names = assembled(saved, self._where)
         return model
@@ -401,7 +402,7 @@ class SklearnRunner(Runner):
 
     def memory_gib(self) -> float:
         """Size of the files."""
-        return sum(path.stat().st_size for path in weight_files(self._member, self._base_dir)) / GIB
+        return sum(path.stat().st_size for path in ModelParts(self._member, self._base_dir).weights) / GIB
 
 
 def read_estimator(member: Member, base_dir: Path) -> Any:

@@ -364,8 +364,7 @@ class Backends:
         batch_rows = batch_size if device.accelerators_per_node else self.read_cost.batch_rows
         task_rows = self._task_rows(service_s(profile, batch_size) / batch_size, batch_rows)
 
-        model_fields = member.file_references
-        package_uris = packages(self.project, "cluster", {member.name: [model_fields]}, lambda _: None)
+        package_uris = packages(self.project, "cluster", {member.name: [member]}, lambda _: None)
         call = self.model_call(member.name, batch_rows)
         offers = self.project.machines.offers
         actors = ScoringActors(call, offer, offers, package_uris.get(member.name), self.notify, device)

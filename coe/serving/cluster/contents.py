@@ -1,6 +1,6 @@
 """What of a project's folder travels to other machines: what the models need, nothing secret, and what they might read.
 
-What the plan names travels: weights, modules, and the modules that these import from the folder. Of the other files
+The parts of the plan's models travel (`coe.members.parts`), and so does all else that it names. Of the other files
 
 - those that look like keys, tokens or passwords, by name or content, never travel;
 - nor do Python files that nothing imports: where models run, the folder comes before installed packages, so that a
@@ -29,8 +29,11 @@ from importlib.machinery import PathFinder
 from pathlib import Path, PurePath
 from typing import Literal
 
+from coe.io.web.api_keys import holds_key
+from coe.members.parts import EXTERNAL_DATA_ENDINGS, ModelParts, imported_files, module_files
 from coe.serving.cluster.ignore_file import IGNORE, IgnoreFile
 from coe.serving.cluster.node_groups import MARK
+from coe.types import Member
 
 REQUIREMENTS, LOCK = "requirements.txt", "coe.lock"
 """The packages that the project's own modules import; and all packages with their hashes."""
@@ -53,8 +56,8 @@ _RECORD = re.compile(
 _CODE = {".py", ".pyc", ".pyd", ".so"}
 _SETTINGS = {".json", ".yaml", ".yml", ".toml", ".ini", ".cfg", ".txt"}
 _VOCABULARY = re.compile(r"tokenizer|vocab|merges")
-_ONNX_DATA = (".data", "_data")
 _WORDS = re.compile(r"[\w.*/-]+")
+_MODULE = re.compile(r"[\w-]+(\.[\w-]+)*")
 _MAX_TEXT = 2**20
 """Files above so many bytes are not searched."""
 _SHOWN = 8
@@ -106,13 +109,13 @@ def contents(
 
     Args:
         folder: The project folder.
-        named: Lists and mappings whose texts name files and modules.
+        named: Models, and texts that name files and modules, in any lists and mappings.
         without: Files and folders to skip.
         data_rule: Returns the rule for a file that is data, and None for any other.
         models: Entries of `coe.yaml` whose files are left out, unless `named`, its code or its settings refer to them.
     """
     there = [path.relative_to(folder) for path in files_below(folder, {path.resolve() for path in without})]
-    needed, words = _needed(folder, there, set(_texts(named)))
+    needed, words = needed_files(folder, there, named)
     ignore_file = IgnoreFile(folder)
     named_parts = {part for word in words for part in word.split("/")}
 
@@ -142,18 +145,20 @@ def contents(
 def _unused_weights(folder: Path, there: Collection[Path], needed: set[Path], models: Collection[object]) -> set[Path]:
     """Return the files of other models, unless the needed code or some settings refer to them."""
     places = {Path(os.path.normpath(text)) for text in _entry_values(list(models))} - {Path()}
-    places |= {place.with_name(place.name + ending) for place in places if place.name for ending in _ONNX_DATA}
+    places |= {
+        place.with_name(place.name + ending) for place in places if place.name for ending in EXTERNAL_DATA_ENDINGS
+    }
     weights = {path for path in there if path not in needed and not places.isdisjoint((path, *path.parents))}
     if not weights:
         return set()
 
     # Code may read any settings file, while a model's own settings can name another model, such as an adapter's base.
     modules = [path for path in needed if path.suffix == ".py"]
-    literals = {text for path in modules for text in _read_module(path, _text(folder / path))[1]}
+    literals = {text for path in modules for text in _literals(folder / path)}
     readable = set(there) - weights if modules else needed
     settings = [path for path in readable if path.suffix in _SETTINGS and not _VOCABULARY.match(path.name)]
     named = {_relative(word) for path in settings for word in _WORDS.findall(_text(folder / path))} - {Path()}
-    return {path for path in weights if named.isdisjoint((path, *path.parents)) and not _is_spoken_of(path, literals)}
+    return {path for path in weights if named.isdisjoint((path, *path.parents)) and not is_spoken_of(path, literals)}
 
 
 def _entry_values(entry: object) -> Iterator[str]:
@@ -175,7 +180,7 @@ def _is_uploaded_by_default(folder: Path, path: Path, words: Collection[str]) ->
         return False
 
     needs_mention = _RECORD.fullmatch(path.name) is not None or path.suffix in _CODE
-    return not needs_mention or _is_spoken_of(path, words)
+    return not needs_mention or is_spoken_of(path, words)
 
 
 def files_below(folder: Path, left_out: Collection[Path]) -> Iterator[Path]:
@@ -200,35 +205,48 @@ def _is_apart(folder: Path) -> bool:
     return serve.is_file() and serve.read_bytes().startswith(MARK.encode())
 
 
-def _texts(value: object) -> Iterator[str]:
-    if isinstance(value, str):
+def texts_in(named: object) -> Iterator[str]:
+    """Yield the texts in nested lists and mappings, including those in the settings of models."""
+    for item in _items(named):
+        if isinstance(item, Member):
+            yield from texts_in(ModelParts(item, Path()).settings)
+        elif isinstance(item, str):
+            yield item
+
+
+def _items(value: object) -> Iterator[object]:
+    if isinstance(value, dict | list | tuple):
+        for inner in value.items() if isinstance(value, dict) else value:
+            yield from _items(inner)
+    else:
         yield value
-    elif isinstance(value, dict):
-        for key, inner in value.items():
-            yield from _texts(key)
-            yield from _texts(inner)
-    elif isinstance(value, list | tuple):
-        for inner in value:
-            yield from _texts(inner)
 
 
-def _needed(folder: Path, there: Collection[Path], named: Collection[str]) -> tuple[set[Path], set[str]]:
-    """The files that these texts name, with the modules that they import; and all texts in them that may name further files."""
-    places = {Path(os.path.normpath(text)) for text in named if text} | {Path(REQUIREMENTS), Path(LOCK)}
-    waiting = [path for path in there if path in places]
+def needed_files(folder: Path, there: Collection[Path], named: object) -> tuple[set[Path], set[str]]:
+    """Return those of some files that `named` needs (see `contents`), and the texts in them that may name further files."""
+    folder, there = folder.absolute(), set(there)
+    names = set(texts_in(named)) - {""}
+    places = {Path(os.path.normpath(name)) for name in names} | {Path(REQUIREMENTS), Path(LOCK)}
+    members = [item for item in _items(named) if isinstance(item, Member)]
+    modules = {module for name in names if _MODULE.fullmatch(module := name.partition(":")[0])}
+
+    waiting = [path for member in members for path in ModelParts(member, folder).files_in_folder()]
+    waiting += places
     waiting += [path for path in there if not places.isdisjoint(path.parents) and not _is_secret(folder / path)]
-    waiting += _modules(there, {text.partition(":")[0] for text in named})
+    waiting += [path.relative_to(folder) for module in modules for path in module_files(module, folder)]
+
     found: set[Path] = set()
     texts: set[str] = set()
     while waiting:
         path = waiting.pop()
-        if path in found:
+        if path in found or path not in there:
             continue
+
         found.add(path)
         if path.suffix == ".py":
-            imported, literals = _read_module(path, _text(folder / path))
-            waiting += _modules(there, {name for name in imported if not _is_elsewhere(name.partition(".")[0])})
-            texts |= literals
+            imports = (Path(os.path.relpath(source, folder)) for source in imported_files(folder / path, folder))
+            waiting += [source for source in imports if not _is_elsewhere(source.parts[0].removesuffix(".py"))]
+            texts |= _literals(folder / path)
         elif path.suffix in _SETTINGS:
             texts |= set(_WORDS.findall(_text(folder / path)))
     return found, texts
@@ -243,37 +261,16 @@ def _is_elsewhere(name: str) -> bool:
     return bool(name) and PathFinder.find_spec(name, installed) is not None
 
 
-def _modules(there: Collection[Path], names: Collection[str]) -> list[Path]:
-    """The files of these modules and of the packages that they are in."""
-    wanted = set()
-    for name in names:
-        parts = name.split(".")
-        for end in range(1, len(parts) + 1):
-            stem = PurePath(*parts[:end])
-            wanted |= {stem.parent / f"{stem.name}.py", stem / "__init__.py"} if stem.name else set()
-    return [path for path in there if path in wanted]
-
-
-def _read_module(path: Path, source: str) -> tuple[set[str], set[str]]:
-    """Dotted names of all that a module may import, as seen from the project's folder, and its texts; none where it is broken."""
+def _literals(module: Path) -> set[str]:
+    """Return the string constants of a module, or none if it is broken."""
     try:
-        tree = ast.parse(source)
+        tree = ast.parse(_text(module))
     except SyntaxError, ValueError:
-        return set(), set()
-    imported, texts = set(), set()
-    for node in ast.walk(tree):
-        if isinstance(node, ast.Import):
-            imported |= {alias.name for alias in node.names}
-        elif isinstance(node, ast.ImportFrom):
-            above = path.parts[: len(path.parts) - node.level] if node.level else ()
-            module = ".".join([*above, *([node.module] if node.module else [])])
-            imported |= {module, *(f"{module}.{alias.name}" for alias in node.names)}
-        elif isinstance(node, ast.Constant) and isinstance(node.value, str):
-            texts.add(node.value)
-    return imported, texts
+        return set()
+    return {node.value for node in ast.walk(tree) if isinstance(node, ast.Constant) and isinstance(node.value, str)}
 
 
-def _is_spoken_of(path: Path, texts: Collection[str]) -> bool:
+def is_spoken_of(path: Path, texts: Collection[str]) -> bool:
     """True where the models' code or settings have the file's name, the end of it, as in ``f"{name}.csv"``, or its folder's."""
     for text in texts:
         name = text.rstrip("/").rpartition("/")[2]
@@ -282,11 +279,18 @@ def _is_spoken_of(path: Path, texts: Collection[str]) -> bool:
     return False
 
 
+def has_secret_name(path: Path) -> bool:
+    """Return whether a file is named like one with secrets. For a link, both names count."""
+    return any(map(_SECRET_NAME.fullmatch, (path.name, path.resolve().name)))
+
+
 def _is_secret(path: Path) -> bool:
-    """True for a file that looks like one with secrets; for a link both names count."""
-    if any(map(_SECRET_NAME.fullmatch, (path.name, path.resolve().name))):
+    """Return whether a file may hold secrets. A suspicion is enough, because no model is known to need the file."""
+    if has_secret_name(path):
         return True
-    return path.stat().st_size <= _MAX_TEXT and _SECRET_CONTENT.search(path.read_bytes()) is not None
+
+    content = path.read_bytes() if path.stat().st_size <= _MAX_TEXT else b""
+    return _SECRET_CONTENT.search(content) is not None or holds_key(content.decode("latin-1"))
 
 
 def _text(path: Path) -> str:

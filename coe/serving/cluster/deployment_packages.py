@@ -7,7 +7,7 @@ from pathlib import Path
 from typing import Any
 
 from coe.router.balancing import ROUTER
-from coe.serving.cluster.contents import LOCK, REQUIREMENTS, Contents, _is_spoken_of, _needed, _texts
+from coe.serving.cluster.contents import LOCK, REQUIREMENTS, Contents, is_spoken_of, needed_files
 from coe.serving.cluster.node_groups import gate_files
 from coe.types import Plan
 
@@ -18,8 +18,7 @@ def file_references(plan: Plan, tokens: str | None = None) -> dict[str, list[Any
     tokenizers = [limit.tokenizer for limit in plan.pool.token_limits]
     references: dict[str, list[Any]] = {ROUTER: [*gate_files(plan), *rules, *tokenizers, tokens]}
     for placement in plan.all_placements:
-        members = map(plan.pool.member, placement.members)
-        references[placement.deployment] = [member.file_references for member in members]
+        references[placement.deployment] = list(map(plan.pool.member, placement.members))
     return references
 
 
@@ -30,12 +29,12 @@ def shares(folder: Path, found: Contents, named: Mapping[str, object]) -> dict[s
     that the code mentions, and those that no program is known to need.
     """
     there = [path for path in found.travelling if str(path) not in (REQUIREMENTS, LOCK)]
-    own = {name: _needed(folder, there, set(_texts(texts))) for name, texts in named.items()}
+    own = {name: needed_files(folder, there, texts) for name, texts in named.items()}
     needed = set[Path]().union(*(files for files, _ in own.values()))
     shared = {}
     for name, (files, words) in own.items():
         has_code = any(path.suffix == ".py" for path in files)
-        spoken_of = {path for path in needed - files if _is_spoken_of(path, words)}
+        spoken_of = {path for path in needed - files if is_spoken_of(path, words)}
         others = [path for path in there if path not in needed] if has_code else []
         shared[name] = Contents(tuple(sorted(files | spoken_of)), tuple(others), ())
     return shared
@@ -43,10 +42,10 @@ def shares(folder: Path, found: Contents, named: Mapping[str, object]) -> dict[s
 
 def model_files(folder: Path, paths: Collection[Path], named: Mapping[str, object]) -> set[Path]:
     """Return those of some files that the programs need, or that their code or settings mention, however indirectly."""
-    names = set(_texts(list(named.values())))
+    known: set[str] = set()
     while True:
-        needed, words = _needed(folder, paths, names)
-        mentioned = {path.as_posix() for path in paths if _is_spoken_of(path, words)}
-        if mentioned <= names:
+        needed, words = needed_files(folder, paths, [*named.values(), *known])
+        mentioned = {path.as_posix() for path in paths if is_spoken_of(path, words)}
+        if mentioned <= known:
             return needed
-        names |= mentioned
+        known |= mentioned

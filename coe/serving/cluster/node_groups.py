@@ -9,7 +9,7 @@ from dataclasses import dataclass, field, replace
 
 from coe.errors import Command, InvalidInput, Problem
 from coe.io.web.open_files import ON_NODES, proxy_setting
-from coe.members.hub.source import extras_of
+from coe.members.parts import package_extras
 from coe.router.scaling import Bounds, node_bounds, within_family_quotas
 from coe.serving.cluster import capabilities
 from coe.serving.cluster.gpu_nodes import start_commands
@@ -326,11 +326,9 @@ def extras(plan: AnyPlan) -> list[str]:
     if isinstance(plan, ServerPlan):
         return []
     members = [plan.pool.member(name) for placement in plan.placements for name in placement.members]
-    needed = {member.traits.extra for member in members if member.traits.extra}
+    needed = {extra for member in members for extra in package_extras(member, plan.pool)}
     if plan.pool.token_limits and "transformers" not in needed:
         needed.add("students")  # the routers need its `tokenizers`
-    needed |= {extra for member in members for extra in extras_of(member, plan.pool)}
-    needed |= {"onnx" for member in members if member.engine in ("onnxruntime", "tensorrt")}
     if (plan.pool.is_picture or plan.pool.is_pixels) and "transformers" not in needed:  # which includes Pillow
         needed.add("images")
     return sorted(needed | ({"torch"} if gate_files(plan) else set()))
