@@ -29,7 +29,7 @@ MIN_UNKNOWN_ROWS = 100
 MIN_VALUE_LENGTH = 6
 """Shorter values of the environment would match by chance."""
 
-_TABLE_PACKAGES = ("pandas", "polars", "pyarrow")
+TABLE_PACKAGES = ("pandas", "polars", "pyarrow")
 _DATA_SET_CLASSES = ("Dataset", "IterableDataset", "DataLoader")
 _SECRET_VARIABLE = re.compile(r"SECRET|PASSW|(^|_)(API)?(KEY|TOKEN|PASS|CREDENTIALS?)(_|$)", re.IGNORECASE)
 _URL_WITH_PASSWORD = re.compile(r"://[^/@\s]*:[^/@\s]+@")
@@ -276,7 +276,7 @@ def _is_table(value: Any) -> bool:
     """Return whether a value is a DataFrame, an Arrow table or a Series."""
     return any(
         base.__name__ in ("DataFrame", "Table", "RecordBatch", "Series")
-        and base.__module__.partition(".")[0] in _TABLE_PACKAGES
+        and base.__module__.partition(".")[0] in TABLE_PACKAGES
         for base in type(value).__mro__
     )
 
@@ -319,6 +319,11 @@ class _Environment:
         secrets = [variable for variable, value in self._secrets.items() if value in text]
         variables = secrets or ([self._names_by_value[text]] if text in self._names_by_value else [])
         return [_variable_capture(name, variable) for variable in variables]
+
+
+def secret_values() -> dict[str, str]:
+    """Return the variables of the environment that hold secrets, judging by their names or a password in a URL."""
+    return {name: value for name, value in sorted(os.environ.items()) if _is_secret(name)}
 
 
 def variables_named_by(texts: Collection[str]) -> set[str]:

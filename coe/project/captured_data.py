@@ -2,24 +2,44 @@
 
 from __future__ import annotations
 
+import codecs
+import os
+import re
 import warnings
-from collections.abc import Iterable
+from collections.abc import Iterable, Iterator
 from pathlib import Path, PurePath
+from typing import NamedTuple
 
 from coe.errors import InvalidInput, Problem
+from coe.io.web.api_keys import holds_key
 from coe.members import pickles
-from coe.members.captures import Capture
+from coe.members.captures import Capture, secret_values
 from coe.members.code_pickles import stored_captures
+from coe.members.pickle_contents import read_contents
+from coe.members.students.retained_rows import retained_rows
+from coe.project.file import FILE
 from coe.project.folder import Notify
 from coe.project.model_files import ModelFiles
+from coe.serving.cluster.contents import has_secret_name, texts_in
 from coe.serving.cluster.ignore_file import IGNORE, IgnoreFile
 
 MAX_SHOWN = 5
 REMEDY = "compute what the code needs beforehand, such as a mean, read secrets when it runs, and save the project again"
+PICKLE_REMEDY = f"save it again without that value, or list it in {IGNORE} if no model reads it"
+KEY_REMEDY = "remove it, and read it from an environment variable on the nodes"
+MAX_SEARCHED_BYTES = 32 * 2**20
+"""Only weights are larger, and their settings come first."""
 
+_SECRET_VALUE = re.compile(r"(?=.*\d)\w[\w+/=-]{19,}|\w+://\S+:\S+@\S+")
+"""A variable's value that would not be in a file by chance, unlike a path or a password such as `postgres`."""
+_ASSIGNED_KEY = re.compile(
+    r"""_(?i:key(?<=api_key)|key(?<=access_key)|secret|token(?<=refresh_token))["']? *[:=] *["']?"""
+    r"""(?=\S*\d)[A-Za-z0-9+/=]{24,}(?:["']|\s*$)""",
+    re.MULTILINE,
+)
+"""A setting such as `api_key: ...`, whose value has no known form."""
 _ARCHIVE_ENDINGS = (".pt", ".pth", ".pt2", ".skops")
 _SIGNS_OF_ROWS = {
-    "DataFrame": "a table",
     "_fit_X": "the training rows of a nearest-neighbor or kernel model",
     "support_vectors_": "training rows as support vectors",
 }
@@ -44,42 +64,114 @@ def check_saved_models(folder: Path, paths: Iterable[Path], stacklevel: int) -> 
             warnings.warn(message, stacklevel=stacklevel + 1)
 
 
-def check_captures(project: ModelFiles, uploads: Iterable[Path], notify: Notify) -> None:
-    """Name the data inside the model files that are about to leave this machine.
+def check_uploads(project: ModelFiles, uploads: Iterable[Path], named: object, notify: Notify) -> None:
+    """Search the files that are about to leave this machine, and the models' entries, for data and secrets.
 
     Args:
         project: The project.
         uploads: The files, relative to its folder.
-        notify: Receives one sentence per file.
+        named: The models and texts that refer to them; see `coe.serving.cluster.contents.contents`.
+        notify: Receives one sentence for each file that leaves with data.
 
     Raises:
         InvalidInput: A file holds data or a secret, and `.coeignore` does not include it explicitly.
     """
-    problems = []
-    for path in filter(_is_model_file, uploads):
-        captures = _captures_in(project.folder / path, path.as_posix())
-        private = [capture for capture in captures if capture.is_private]
+    search = _Search(project, named)
+    findings = [finding for path in uploads for finding in search.in_file(path)]
+    findings += search.in_entries()
 
-        if private and not IgnoreFile(project.folder).includes(path):
-            remedy = f"{REMEDY}; or, to deploy it as it is, add the line `!{path.as_posix()}` to {IGNORE}"
-            problems.append(Problem(path.as_posix(), f"holds {_listed(private)}, and is not deployed", remedy=remedy))
+    ignore_file = IgnoreFile(project.folder)
+    problems = []
+    for where, path, captures, remedy in findings:
+        private = [capture for capture in captures if capture.is_private]
+        if private and not ignore_file.includes(path):
+            remedy = f"{remedy}; or, to deploy it as it is, add the line `!{path.as_posix()}` to {IGNORE}"
+            problems.append(Problem(where, f"holds {_listed(private)}, and is not deployed", remedy=remedy))
         elif captures:
-            notify(f"{path.as_posix()} is deployed with {_listed(captures)}.")
+            notify(f"{where} is deployed with {_listed(captures)}.")
 
     if problems:
         raise InvalidInput(problems)
+
+
+class _Finding(NamedTuple):
+    where: str
+    path: Path
+    captures: list[Capture]
+    remedy: str
+
+
+class _Search:
+    """Finds data and secrets in a project's files. No model is loaded."""
+
+    def __init__(self, project: ModelFiles, named: object) -> None:
+        self._project = project
+        self._names = {Path(os.path.normpath(text)) for text in texts_in(named)}
+
+        values = {variable: value.strip() for variable, value in secret_values().items()}
+        self._secrets = {variable: value for variable, value in values.items() if _SECRET_VALUE.fullmatch(value)}
+
+    def in_file(self, path: Path) -> Iterator[_Finding]:
+        file, where = self._project.folder / path, path.as_posix()
+
+        if (retained := retained_rows(self._project.folder, path)) is not None:
+            if reason := self._project.list_data().withheld_reason:
+                capture = Capture("", f"{retained.description}, although {reason}", is_private=True)
+                yield _Finding(where, path, [capture], retained.remedy)
+        elif self._is_stray_secret(path):
+            capture = Capture("", "a secret, judging by its name", is_private=True)
+            yield _Finding(where, path, [capture], "move it out of the model's folder")
+
+        if _is_model_file(path):
+            yield from self._in_model_file(path)
+        else:
+            yield _Finding(where, path, self._keys_in(_start_of(file)), KEY_REMEDY)
+
+    def in_entries(self) -> Iterator[_Finding]:
+        """Search the entries of `coe.yaml`, which reach the nodes with the plan."""
+        for name, entry in self._project.file.models.items():
+            yield _Finding(f"{FILE}: models.{name}", Path(FILE), self._keys_in(str(entry)), KEY_REMEDY)
+
+    def _in_model_file(self, path: Path) -> Iterator[_Finding]:
+        file, where = self._project.folder / path, path.as_posix()
+        contents = read_contents(file)
+        keys = self._keys_in("\n".join(contents.texts))
+
+        content = pickles.plain_bytes(file)
+        if (listed := stored_captures(content, where)) is not None:
+            yield _Finding(where, path, [*listed, *keys], REMEDY)
+        else:
+            yield _Finding(where, path, [*contents.tables, *keys, *_signs_of_rows(file, content)], PICKLE_REMEDY)
+
+    def _is_stray_secret(self, path: Path) -> bool:
+        """Return whether a file is named like a secret, and would leave only because it is in a model's folder."""
+        is_named = any(
+            name.parent == path.parent and name.name and path.name.startswith(name.name) for name in self._names
+        )
+        return not is_named and path.suffix != ".py" and has_secret_name(self._project.folder / path)
+
+    def _keys_in(self, text: str) -> list[Capture]:
+        descriptions = [f"the value of ${variable}" for variable, value in self._secrets.items() if value in text]
+        if not descriptions and (holds_key(text) or _ASSIGNED_KEY.search(text)):
+            descriptions = ["a key"]
+        return [Capture("", description, is_private=True) for description in descriptions]
+
+
+def _start_of(path: Path) -> str:
+    """Return the start of a file as text."""
+    with path.open("rb") as file:
+        content = file.read(MAX_SEARCHED_BYTES)
+
+    is_wide = content.startswith((codecs.BOM_UTF16_LE, codecs.BOM_UTF16_BE))
+    return content.decode("utf-16" if is_wide else "latin-1", errors="replace")
 
 
 def _is_model_file(path: PurePath) -> bool:
     return pickles.is_pickle(path.name) or path.suffix.lower() in _ARCHIVE_ENDINGS
 
 
-def _captures_in(path: Path, where: str) -> list[Capture]:
-    """Return the captures that a file's header lists, or else what its bytes suggest. The file is not loaded."""
-    content = pickles.plain_bytes(path)
-    if (captures := stored_captures(content, where)) is not None:
-        return captures
-
+def _signs_of_rows(path: Path, content: bytes) -> list[Capture]:
+    """Return what a file's names suggest: rows that are part of the model, or values that cannot be judged."""
     signs = [description for name, description in _SIGNS_OF_ROWS.items() if pickles.mentions(content, name)]
     if pickles.mentions(content, "coe.members.code_pickles"):
         signs.append("the variables of its code, which the file does not list (save it again to see them)")

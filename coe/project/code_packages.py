@@ -9,7 +9,7 @@ from pathlib import Path
 from typing import Any
 
 from coe.members.checks.self_check import NO_SAMPLES, Samples
-from coe.project.captured_data import check_captures
+from coe.project.captured_data import check_uploads
 from coe.project.file import FILE
 from coe.project.folder import Notify, ProjectFolder
 from coe.project.load.settings import LEDGER
@@ -56,7 +56,9 @@ def packages(
     by_deployment = shares(project.folder, found, named)
     if place is not None or (where == "cluster" and not is_local):
         uploads = sorted({path for share in by_deployment.values() for path in share.travelling})
-        check_captures(project, uploads, warn or (lambda text: project.progress(Announcement(text), 1, 1)))
+        check_uploads(
+            project, uploads, [*named.values()], warn or (lambda text: project.progress(Announcement(text), 1, 1))
+        )
 
     through_ray = place is None and where == "cluster"
     if through_ray:

@@ -14,7 +14,7 @@ from coe.deploy.image import PROJECT_URI
 from coe.errors import Command, InvalidInput, Problem
 from coe.io.storage import files
 from coe.members.checks.self_check import NO_SAMPLES, Samples
-from coe.project.captured_data import check_captures
+from coe.project.captured_data import check_uploads
 from coe.project.code_packages import STAGED, travelling
 from coe.project.folder import ProjectFolder, announce
 from coe.project.server_speeds import command_of
@@ -66,7 +66,7 @@ def write_files(
     tokens = settings.access.tokens
     beside = None if tokens is None or Path(tokens).expanduser().is_absolute() else project.folder / tokens
     contents = travelling(project, named, folder.resolve(), tokens or "")
-    check_captures(project, contents.travelling, partial(announce, project))
+    check_uploads(project, contents.travelling, named, partial(announce, project))
 
     staged = stage(project.folder, project.cache.path(STAGED), contents, most_bytes=None)
     add_files(staged, samples.texts, is_private=samples.are_private)

@@ -17,6 +17,7 @@ import numpy as np
 from coe.errors import InvalidInput, Problem
 from coe.io.data.labels import spelled
 from coe.io.data.records import TRUTHS, is_gap, number
+from coe.members.cell_digests import cell_digest, is_digest
 from coe.types.pool import Column
 
 
@@ -28,6 +29,7 @@ class Categories:
         self.known = known
         named = {category: place for place, category in enumerate(known) if not is_gap(category)}
         self.are_texts = all(isinstance(category, str) for category in named)
+        self._are_digests = any(map(is_digest, named))
         self._is_rounded = column is None
         meanings = {category: self._meaning(category) for category in named}
         often = Counter(meanings.values())
@@ -50,6 +52,9 @@ class Categories:
         found = self._exact.get(cell)
         if found is not None or cell is None:
             return found
+        if self._are_digests:
+            found = self._exact.get(cell_digest(str(cell)))
+            return self._exact.get(cell_digest(spelled(cell))) if found is None else found
         if isinstance(cell, str) and self.are_texts:  # among texts, 250.0 and 250 are two codes
             return self._exact.get(spelled(cell))
         return self._by_meaning.get(self._meaning(cell))

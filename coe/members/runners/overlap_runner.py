@@ -17,6 +17,7 @@ from coe.io.data.labels import softmax
 from coe.io.data.records import as_dicts
 from coe.io.storage import files
 from coe.members.base import Batch, Runner
+from coe.members.cell_digests import cell_digest, is_digest
 from coe.members.remote import resolved
 from coe.types import FloatArray, FrozenModel, Member, Pool, Probabilities
 
@@ -30,7 +31,7 @@ class OverlapModel(FrozenModel):
     """The stored student.
 
     Attributes:
-        word_weights: The inverse document frequency of each word of the training rows.
+        word_weights: The inverse document frequency of the training rows' words, by their digests or by the words.
         unseen_weight: That of any other word.
         coefficients: The weight of each of `overlap_features` in the log-odds of the second class.
         intercept: The log-odds if all features are 0.
@@ -84,9 +85,10 @@ def words_of(text: str) -> list[str]:
 
 def overlap_features(pairs: Sequence[TextPair], word_weights: Mapping[str, float], unseen_weight: float) -> FloatArray:
     """Return a row for each pair: the shares of words, word pairs and character trigrams in common, and the lengths."""
+    key_of = cell_digest if is_digest(next(iter(word_weights), None)) else str
 
     def weight(words: Iterable[str]) -> float:
-        return sum(word_weights.get(word, unseen_weight) for word in sorted(words))
+        return sum(word_weights.get(key_of(word), unseen_weight) for word in sorted(words))
 
     rows = []
     for pair in pairs:

@@ -11,6 +11,7 @@ import numpy as np
 from numpy.typing import NDArray
 
 from coe.io.data.records import as_frame, cells_of, records
+from coe.members.cell_digests import hide_categories
 from coe.members.students.int8_pairs import is_cross_encoder
 from coe.members.students.recipe import Recipe, Targets, TrainingSet, UnsuitableModel, is_table
 from coe.members.students.soft_targets import train_network
@@ -111,6 +112,18 @@ def _synthetic_rows(rows: Any, features: NDArray[Any], rng: np.random.Generator)
     return np.where((rows % 1 == 0).all(axis=0), mixed, noisy).astype(rows.dtype)
 
 
+def _hide_cells(encoder: Any) -> None:
+    """Replace the texts in a `OneHotEncoder` with their digests. The runner looks cells up by them."""
+    if not hasattr(encoder, "categories_"):  # the table has only numbers
+        return
+
+    for column, infrequent in enumerate(encoder.infrequent_categories_):
+        categories = encoder.categories_[column]
+        rare = set(() if infrequent is None else infrequent)
+        used = {code for code, category in enumerate(categories) if category not in rare}
+        encoder.categories_[column] = np.array(hide_categories(categories, used), dtype=categories.dtype)
+
+
 class Mlp(Recipe):
     """Two hidden layers on the columns of any table."""
 
@@ -136,6 +149,8 @@ class Mlp(Recipe):
         targets = Targets(data.answers, data.probs)
 
         pipeline = fit_mlp(rows, targets, classes, label_rows if can_label else None, data.seed)
+        if pool.is_record:
+            _hide_cells(pipeline["columns"].named_transformers_["categories"])
         save_estimator(pipeline, folder / FILE)
 
     def member_fields(self, reference: Member, pool: Pool, folder: str) -> dict[str, Any]:  # noqa: ARG002

@@ -10,6 +10,7 @@ from typing import Any
 from coe.io.data.records import only_columns
 from coe.io.storage import files
 from coe.members.base import own_columns
+from coe.members.cell_digests import cell_digest
 from coe.members.runners.overlap_runner import MODEL, OverlapModel, overlap_features, text_pairs, words_of
 from coe.members.students.int8_pairs import is_cross_encoder
 from coe.members.students.logistic import logistic_regression
@@ -34,10 +35,10 @@ class WordOverlap(Recipe):
         pairs = text_pairs(only_columns(data.x, columns) if columns else data.x)
 
         texts = {text for pair in pairs for text in pair}
-        frequencies = Counter(word for text in texts for word in set(words_of(text)))
+        frequencies = Counter(digest for text in texts for digest in set(map(cell_digest, words_of(text))))
         unseen_weight = math.log(1 + len(texts))
         word_weights = {
-            word: unseen_weight - math.log(count) for word, count in sorted(frequencies.items()) if count > 1
+            digest: unseen_weight - math.log(count) for digest, count in sorted(frequencies.items()) if count > 1
         }
 
         features = overlap_features(pairs, word_weights, unseen_weight)
