@@ -26,8 +26,8 @@ MODEL_KEYS = {
     "sha256": "The pickle's hash, or a list for several files; required outside the project folder.",
     "modules": "Your modules whose classes the pickle refers to; usually detected.",
     "categories": "A column's category names in the order of their training codes: `{city: [Lima, Oslo]}`.",
-    "gaps": "The category that stood for missing values in training. For CatBoost and ONNX, also one per column: "
-    "`{country: NA, city: missing}`.",
+    "gaps": "The number or category that stood for missing values in training. For CatBoost and ONNX, also one "
+    "per column: `{country: NA, city: missing}`.",
     "trees": "`all`, or `best` for the trees up to the best iteration.",
     "leading_zeros": "Whether codes such as `01234` kept their zeros in training.",
     "output": "For ONNX: `logits` or `probabilities`; by default, `probabilities` after a final Softmax or Sigmoid. "
@@ -49,6 +49,8 @@ MODEL_KEYS = {
     "max_length": "Tokens after which a text is truncated; defaults to the model's limit.",
     "long_texts": "`truncate`, `reject` or `windows`; defaults to the key of the same name in `coe.yaml`.",
     "top_label": "Answer with the highest score of a multi-label model.",
+    "tokenizer": "`file` or `class`: which to follow if `tokenizer.json` and the tokenizer's class give different "
+    "tokens.",
     "half": "The same as `precision: float16`.",
     "base": "An adapter's base model, instead of the one that it names.",
     "base_revision": "The commit of that base model.",

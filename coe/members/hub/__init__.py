@@ -2,6 +2,8 @@
 
 source      the options, and the files on this machine; free of torch
 checkpoint  config, tokenizer and weights, each checked
+tokenizer_file  the comparison of a tokenizer's class with its file
+setfit      the folders and settings of SetFit
 adapters    LoRA on its base model
 classes     a model's labels as classes of the data
 tasks       items to a network's inputs, its outputs to probabilities, and the pipeline that must give the same

@@ -16,6 +16,7 @@ from coe.members.engines.base import Network
 from coe.members.hub import checkpoint
 from coe.members.hub.classes import ClassMap
 from coe.members.hub.texts import Texts
+from coe.members.hub.tokenizer_file import with_stated_tokens
 from coe.members.runners.sklearn_runner import SklearnRunner, read_estimator
 from coe.types import Member, Pool, Probabilities
 
@@ -74,7 +75,10 @@ class Embeddings(Texts):
 
     def _sentence_transformer(self, dtype: Any) -> Any:
         asked = {"dtype": dtype, "use_safetensors": True}
-        return SentenceTransformer(str(self.source.folder), device="cpu", model_kwargs=asked, **checkpoint.LOCAL).eval()
+        encoder = SentenceTransformer(str(self.source.folder), device="cpu", model_kwargs=asked, **checkpoint.LOCAL)
+        if self.source.options.tokenizer == "file":
+            with_stated_tokens(encoder.tokenizer, self.source, self.source.folder)
+        return encoder.eval()
 
     def _network(self, device: str = "cpu") -> Network:
         source = self.source

@@ -61,5 +61,5 @@ class Int8Pairs(Recipe):
         """Return the reference's entry with the student's files."""
         del pool
         fields = reference.model_dump(include={"runner", "threshold", "score", "columns"})
-        options = {key: value for key, value in reference.options.items() if key == "max_length"}
+        options = {key: value for key, value in reference.options.items() if key in ("max_length", "tokenizer")}
         return fields | {"weights": folder, "options": options}

@@ -35,6 +35,7 @@ class _TransformerRecipe(EncoderRecipe):
         from coe.members.engines.base import Network
         from coe.members.hub import checkpoint
         from coe.members.hub.source import Source
+        from coe.members.hub.tokenizer_file import with_stated_tokens
         from coe.members.runners.encoder_runner import save_tokenizer
 
         source = Source(data.reference, data.folder)
@@ -51,7 +52,7 @@ class _TransformerRecipe(EncoderRecipe):
                     str(source.folder), device="cpu", model_kwargs=load_options, **checkpoint.LOCAL
                 )
                 network = Network(model, lambda model, inputs: model(dict(inputs))["sentence_embedding"])
-                tokenizer = model.tokenizer
+                tokenizer = with_stated_tokens(model.tokenizer, source, source.folder)
                 max_tokens = model.max_seq_length
             else:
                 auto = transformers.AutoModelForSequenceClassification
