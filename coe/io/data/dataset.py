@@ -31,7 +31,7 @@ from numpy.typing import ArrayLike, NDArray
 from coe.errors import InvalidInput, Problem
 from coe.io.data.class_label import UNLABELLED
 from coe.io.data.formats import read_rows
-from coe.io.data.groups import RepeatedId, is_category, repeated_id
+from coe.io.data.groups import RepeatedId, is_category, repeated_id, repeated_number
 from coe.io.data.item_column import ModelInputs
 from coe.io.data.labels import alike, folded, spelled
 from coe.io.data.rounding import joined
@@ -398,12 +398,6 @@ def read_data(
     elif not given:
         data = replace(data, splits=drawn_splits(content[kept], seed, groups=data.groups))
     by_class = dict(zip(rows.classes or (), np.bincount(rows.y[is_labelled]).tolist(), strict=False))
-    possible_ids = rows.possible_ids.items()
-    repeated = (
-        repeated_id(name, cells, kept, np.maximum(data.y, 0))
-        for name, cells in possible_ids
-        if not is_category(name, is_feature=name in {*rows.features, *(column.name for column in rows.columns)})
-    )
     found = DataSummary(
         name=path.name,
         rows=len(rows.x),
@@ -420,7 +414,7 @@ def read_data(
         set_aside=tuple(f"{name or '(no name)'} ({role})" for name, role in rows.set_aside.items()),
         group=rows.group,
         groups=0 if data.groups is None else len(np.unique(data.groups)),
-        repeated_ids=() if group else tuple(filter(None, repeated)),
+        repeated_ids=() if group else _repeated_ids(rows, kept, data),
         unlabelled=int((~counts).sum()),
         minus_one=by_class.get("-1", 0) if "0" in by_class and "-2" not in by_class else 0,
         other_columns=rows.other_columns,
@@ -433,6 +427,19 @@ def read_data(
         sorted_by="" if given or rows.sorted_by == rows.group else rows.sorted_by,
     )
     return replace(data, found=found)
+
+
+def _repeated_ids(rows: Rows, kept: IntArray, data: DataSet) -> tuple[RepeatedId, ...]:
+    """Return the columns that look as if they held groups, among the `kept` rows that make up `data`."""
+    features = {*rows.features, *(column.name for column in rows.columns)}
+    possible = {
+        name: cells for name, cells in rows.possible_ids.items() if not is_category(name, is_feature=name in features)
+    }
+
+    found = [repeated_id(name, cells, kept, np.maximum(data.y, 0)) for name, cells in possible.items()]
+    if not any(found) and len(rows.features) > 1:
+        found = [repeated_number(name, cells, kept, data.x) for name, cells in possible.items() if name in rows.unread]
+    return tuple(filter(None, found))
 
 
 def positions_of(items: NDArray[np.str_], data: DataSet) -> IntArray:

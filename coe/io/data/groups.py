@@ -5,19 +5,28 @@ from __future__ import annotations
 import re
 from collections.abc import Callable
 from dataclasses import dataclass
+from typing import Any
 
 import numpy as np
 from numpy.typing import ArrayLike, NDArray
 
 from coe.errors import InvalidInput, Problem
+from coe.io.data.cells import numbers_of
 from coe.io.data.label_column import Cells, words
 from coe.io.data.labels import folded, spelled
+from coe.io.data.records import as_dicts
 from coe.types import IntArray
 
 MIN_REPEATED = 0.05
 """Share of the rows that must repeat an earlier id for a column to be reported."""
 MIN_CODES = 10
 """Distinct codes, such as P0017, from which a column is taken for ids whatever its name."""
+_MIN_PAIRS = 50
+_MAX_PAIRS = 2000
+_MAX_MEAN_GROUP_ROWS = 20
+_MIN_SHARED_FEATURES = 2
+_NEARLY_ALWAYS = 0.99
+_MAX_CHANCE = 0.8
 _MISSING = frozenset({"", "nan", "NaN", "None", "NA", "N/A", "<NA>", "NaT", "null", "NULL"})
 _ID_WORDS = frozenset({"id", "ids", "uuid", "guid", "uid", "pid", "mrn"})
 _ENTITY = re.compile(
@@ -107,3 +116,46 @@ def repeated_id(column: str, cells: Cells, rows: IntArray, labels: IntArray) -> 
     if not is_named and (len(values) < MIN_CODES or not all(map(_CODE.fullmatch, values))):
         return None
     return RepeatedId(column, len(values), len(ids))
+
+
+def repeated_number(column: str, cells: Cells, rows: IntArray, x: NDArray[Any]) -> RepeatedId | None:
+    """Return a column of integers, whatever its name, if the rows that share one are about the same person or thing.
+
+    Such rows agree in several features, such as sex and place of birth. Rows with the same price or count do not.
+
+    Args:
+        column: The name of a column that no model reads.
+        cells: Its cells.
+        rows: The positions of the rows that count.
+        x: The records or numbers of these rows.
+    """
+    numbers = numbers_of(cells)
+    if numbers is None or numbers.ndim != 1 or numbers.dtype.kind not in "iuf":
+        return None
+
+    ids = numbers[rows]
+    values = len(np.unique(ids))
+    has_small_groups = len(ids) / _MAX_MEAN_GROUP_ROWS <= values <= (1 - MIN_REPEATED) * len(ids)
+    if not has_small_groups or (ids != np.round(ids)).any():
+        return None
+
+    rng = np.random.default_rng(0)
+    order = np.argsort(ids, kind="stable")
+    pairs = rng.permutation(np.flatnonzero(ids[order][1:] == ids[order][:-1]))[:_MAX_PAIRS]
+    first, second = _features(x[order[pairs]]), _features(x[order[pairs + 1]])
+
+    agrees = first == second
+    agrees = agrees[~agrees.all(axis=1)]  # copies of a row agree in everything
+    if len(agrees) < _MIN_PAIRS:
+        return None
+
+    by_chance = (first == rng.permutation(second)).mean(axis=0)
+    is_shared = (agrees.mean(axis=0) >= _NEARLY_ALWAYS) & (by_chance <= _MAX_CHANCE)
+    return RepeatedId(column, values, len(ids)) if is_shared.sum() >= _MIN_SHARED_FEATURES else None
+
+
+def _features(x: NDArray[Any]) -> NDArray[Any]:
+    """Return the cells of records or of rows of numbers, of shape (rows, features)."""
+    if x.dtype.kind == "O":
+        return np.array([list(map(str, row.values())) for row in as_dicts(x)])
+    return x.reshape(len(x), -1)

@@ -129,6 +129,24 @@ def test_an_unused_column_of_ids_that_repeat_is_reported(
     assert not named.repeated_ids
 
 
+@pytest.mark.parametrize("sexes", [[0, 1], ["f", "m"]], ids=["numbers", "records"])
+def test_an_unused_number_is_reported_whatever_its_name_if_its_rows_are_alike(tmp_path: Path, sexes: list[Any]) -> None:
+    rng = np.random.default_rng(0)
+    table = pd.DataFrame({
+        "price": rng.permutation(NUMBERS) + 100,
+        "zper": NUMBERS + 125_000,
+        "sex": rng.choice(sexes, 60)[NUMBERS],
+        "site": rng.integers(0, 6, 60)[NUMBERS],
+        "spent": rng.random(300),
+        "label": rng.integers(0, 2, 300),
+    })  # fmt: skip
+
+    found = read_data(saved(table, tmp_path / "rows.csv"), read_by=[("sex", "site", "spent")]).found
+
+    assert found is not None
+    assert [(each.column, each.values) for each in found.repeated_ids] == [("zper", 60)]
+
+
 @pytest.mark.parametrize("ending", ["csv", "npz"])
 def test_ids_are_reported_where_models_do_not_know_their_columns(tmp_path: Path, ending: str) -> None:
     found = read_data(saved(visits(), tmp_path / f"rows.{ending}")).found
