@@ -11,6 +11,7 @@ from pathlib import Path
 from typing import Any
 
 from coe.members import pickles
+from coe.members.hub import setfit
 from coe.members.packaged.archives import is_archive
 from coe.members.packaged.copies import COPIES
 from coe.members.packaged.mlflow_models import is_mlflow_folder
@@ -53,6 +54,10 @@ def models_in(folder: Path, base_dir: Path) -> dict[Path, dict[str, Any]]:
             kind = "sklearn" if all(piece.suffix == ".skops" for piece in pieces) else "joblib"
             forms[path] = {kind: [piece.relative_to(base_dir).as_posix() for piece in pieces]}
 
+    for path in filter(setfit.is_setfit_folder, forms):
+        head = (path / setfit.HEAD).relative_to(base_dir).as_posix()
+        forms[path] = {"embeddings": path.relative_to(base_dir).as_posix(), "head": head}
+
     _join_heads(forms, [path for path, role in roles.items() if role == "classifier" and path.suffix == ".skops"])
     return forms
 
@@ -69,6 +74,8 @@ def _join_heads(forms: dict[Path, dict[str, Any]], classifiers: list[Path]) -> N
 
 
 def _is_sentence_encoder(path: Path) -> bool:
+    if setfit.is_setfit_folder(path):
+        return False
     return (path / "modules.json").is_file() and b"Classification" not in _start(path / "config.json", 2**20)
 
 

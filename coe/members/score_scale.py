@@ -12,7 +12,7 @@ from coe.types import Member, Pool
 from coe.types.pool import ScoreScale
 
 MAY_BE_REGRESSORS = ("sklearn", "lightgbm", "xgboost", "catboost", "onnx", "callable")
-"""Runners that can tell a regressor from a classifier. The one output of a torch module is taken for a logit."""
+"""Runners that can tell a regressor from a classifier. For the others, see `coe.members.checks.single_output`."""
 
 
 def is_scale_open(member: Member) -> bool:

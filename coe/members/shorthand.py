@@ -41,6 +41,7 @@ from coe.io.storage.parsing import flow_yaml
 from coe.members import pickles
 from coe.members.deployment_entry import deployment_options, is_deployment
 from coe.members.discovery import is_whole_module, kind_of_file
+from coe.members.hub import setfit
 from coe.members.hub.source import HubOptions, is_export
 from coe.members.images.options import IMAGE_OPTIONS
 from coe.members.packaged.forms import KINDS, inner_form, packaged_kind
@@ -238,6 +239,7 @@ def _kind_of_text(where: str, text: str, folder: Path) -> str:
     ending = PurePosixPath(text).suffix.lower()
     if (kind := packaged_kind(text, folder)) is not None:
         return kind
+    _refuse_setfit_head(where, text, folder)
     if pickles.is_pickle(text):
         raise refusal("pickle", where, text)
     if is_uri(text) and ending in _ENDINGS:
@@ -320,7 +322,7 @@ def _fields(where: str, form: Mapping[str, Any], folder: Path, *, is_short: bool
             fields["weights"] = _weights(f"{where}.weights", str(rest.pop("weights")), folder, runner)
     elif runner == "transformers":
         fields |= _hub_model(at, kind.lower(), value, folder)
-        rest |= _hub_options(where, kind.lower(), rest | options, folder)
+        rest |= _hub_options(where, kind.lower(), value, rest | options, folder)
     else:
         options["url" if runner == "endpoint" else "predictions"] = value
     _refuse_unknown(where, rest, known, runner in ("torch", "callable") and "model" in fields)
@@ -370,14 +372,26 @@ def _hub_model(where: str, kind: str, value: str, folder: Path) -> dict[str, str
     return {"model": f"timm/{name}" if kind == "timm" and "/" not in name else name}
 
 
-def _hub_options(where: str, kind: str, given: Mapping[str, Any], folder: Path) -> dict[str, Any]:
+def _hub_options(where: str, kind: str, model: str, given: Mapping[str, Any], folder: Path) -> dict[str, Any]:
     """The options that a kind of model of the hub implies."""
     if "head" in given:
+        _refuse_setfit_head(f"{where}.head", str(given["head"]), folder)
         _file(f"{where}.head", str(given["head"]), folder, ".skops")
+    elif setfit.is_setfit_folder(folder / Path(model).expanduser()):
+        raise _invalid(where, "is a SetFit model, which needs its head", model, setfit.conversion_remedy(model, folder))
     elif kind in ("embeddings", "sentence-transformers"):
         remedy = 'save it with skops.io.dump(classifier, "head.skops"), and add `head: head.skops`'
         raise _invalid(where, "needs the classifier that was trained on the embeddings", remedy=remedy)
     return {"hypothesis": given.get("hypothesis", HYPOTHESIS)} if kind.startswith("zero") else {}
+
+
+def _refuse_setfit_head(where: str, name: str, folder: Path) -> None:
+    """Raise `InvalidInput` if a path names the head of a SetFit model, and that has not been converted."""
+    path = folder / Path(name).expanduser()
+    is_unconverted = path.name == setfit.PICKLED_HEAD or (path.name == setfit.HEAD and not path.exists())
+    if is_unconverted and setfit.is_setfit_folder(path.parent):
+        rule = "SetFit saves its head as a pickle, which can run arbitrary code when loaded"
+        raise _invalid(where, rule, name, setfit.conversion_remedy(Path(name).parent.as_posix(), folder))
 
 
 class OpenAIOptions(FrozenModel):

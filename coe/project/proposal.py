@@ -11,14 +11,15 @@ from typing import Any
 import yaml
 
 from coe.errors import CoeError
-from coe.io.data.formats import proposed_label
 from coe.io.data.image_folders import count_by_class, count_images
 from coe.io.data.label_column import words
 from coe.io.data.table_files import is_table, read_table
 from coe.io.data.table_formats import FORMATS, ending_of
 from coe.io.data.time_order import holds_dates, row_times, sorted_time_column, splits_by_time, time_blocks
 from coe.members.discovery import UNKNOWN_BUILDER, entries, models_in, torch_weights_in
+from coe.members.hub.setfit import is_setfit_folder
 from coe.project.hub_proposal import propose_hub_model
+from coe.project.label_proposal import label_for_models
 from coe.project.moderation_proposal import propose_moderation
 from coe.project.text_proposal import TextTable, head_labels, is_multi_label_head, text_table
 from coe.types.pool import STUDENTS
@@ -65,7 +66,10 @@ def proposal(folder: Path) -> str | None:
     has_classes = bool(image_folders) and _has_class_folders(image_folders[0])
     uses_table = bool(tables) and not has_classes
     texts = text_table(_ranked(folder, tables)[0]) if uses_table and models else None
-    lines += _data_lines(folder, tables, texts) if uses_table else _image_data_lines(folder, image_folders, tables)
+    if uses_table:
+        lines += _data_lines(folder, tables, texts, _model_files(folder, models))
+    else:
+        lines += _image_data_lines(folder, image_folders, tables)
 
     is_multi_label = (texts is not None and texts.is_multi_label) or any(map(is_multi_label_head, models))
     if is_multi_label:
@@ -158,6 +162,8 @@ def _model_lines(models: Mapping[Path, Mapping[str, Any]]) -> list[str]:
         note = "  # may run code when loaded: keep it only if you trust it" if kind in ("joblib", "torch") else ""
         if value == UNKNOWN_BUILDER:
             note = "  # name the function that builds this network"
+        if is_setfit_folder(path):
+            note = "  # SetFit: `coe check` says how to convert its head"
         lines += [
             "  # pipeline steps: transformer, classifier, label encoder; remove any that it was not trained with"
         ] * (isinstance(value, list))
@@ -238,12 +244,18 @@ def _ranked(folder: Path, tables: list[Path]) -> list[Path]:
     return sorted(tables, key=rank)
 
 
-def _data_lines(folder: Path, tables: list[Path], texts: TextTable | None) -> Iterator[str]:
+def _model_files(folder: Path, models: Mapping[Path, Mapping[str, Any]]) -> list[Path]:
+    """Return the path of each model, with those of the steps that were saved beside it."""
+    steps = (name for form in models.values() for value in form.values() if isinstance(value, list) for name in value)
+    return list(dict.fromkeys([*models, *(folder / name for name in steps)]))
+
+
+def _data_lines(folder: Path, tables: list[Path], texts: TextTable | None, model_files: list[Path]) -> Iterator[str]:
     """Yield the key `data`, with the likeliest table and the training files beside it."""
     chosen, *others = _ranked(folder, tables)
     data: dict[str, Any] = {"file": chosen.relative_to(folder).as_posix()}
     try:
-        label = proposed_label(chosen) if texts is None else texts.label
+        label = label_for_models(chosen, model_files) if texts is None else texts.label
         data |= {} if label is None else {"label": label}
     except CoeError as error:
         yield f"# {' '.join(str(error).split())}"

@@ -164,14 +164,17 @@ def test_integer_codes_beside_a_question_mark_are_spelled_as_in_the_file():
     assert_answers(project('{catboost: m.cbm, gaps: "?"}'), own, x.to_dict("records"))
 
 
-def test_an_encoder_behind_another_step_gets_a_warning():
+def test_an_encoder_behind_another_step_is_refused_until_it_gets_its_category():
     x, y = table("NA")
-    skops.io.dump(
-        pipeline(make_pipeline(FunctionTransformer(), OneHotEncoder(handle_unknown="ignore"))).fit(x, y), "m.skops"
-    )
+    model = pipeline(make_pipeline(FunctionTransformer(), OneHotEncoder(handle_unknown="ignore"))).fit(x, y)
+    skops.io.dump(model, "m.skops")
     x.assign(label=y).to_csv("rest.csv", index=False)
 
-    assert "seems to have been trained with the category 'NA' in 'country'" in notes(project("m.skops"))
+    with pytest.raises(InvalidInput, match=r"trained with the category 'NA' in 'country'.*keep_default_na=False"):
+        offline(project("m.skops"))
+
+    pd.read_csv("rest.csv", keep_default_na=False).to_parquet("rest.parquet")
+    assert_answers(project("m.skops", "rest.parquet"), model.predict(x), x.to_dict("records"))
 
 
 def test_a_word_of_a_text_is_not_taken_for_a_category():

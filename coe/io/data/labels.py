@@ -52,11 +52,14 @@ def one_each(y: IntArray, names: Sequence[object]) -> tuple[IntArray, tuple[str,
     return np.array(place, dtype=np.int64)[y], tuple(number)
 
 
-def pool_classes(found: Sequence[Any], pool: Pool, where: str, given: object = None) -> IntArray:
+def pool_classes(
+    found: Sequence[Any], pool: Pool, where: str, given: object = None, *, can_rename: bool = True
+) -> IntArray:
     """For every class of a model, in the model's order, its number in the pool.
 
     Classes are matched by name, whatever their order. Where the model only knows numbers and the pool has names, number k is the
     pool's class k, as in labelled data. `given` is the member's option ``classes``: the names in the model's order.
+    `can_rename` is False for names to which that option does not apply.
 
     Raises `InvalidInput` for classes that the pool does not have.
     """
@@ -85,15 +88,37 @@ def pool_classes(found: Sequence[Any], pool: Pool, where: str, given: object = N
     missing = [name for name in names if name not in number]
     if missing or len({number[name] for name in names}) != len(names):
         rule = f"must have the same classes as the data: {listed(pool.classes)}"
-        remedy: str = Remedy("list them in the model's order: ", ModelKeys(options={"classes": list(pool.classes)}))
-        if 0 < len(missing) < len(names):
-            remedy = Remedy(
-                "add rows with these labels; or, if the model uses different names for the same classes, ", remedy
-            )
-        elif len(names) > len(pool.classes):
-            remedy = f"use a model trained on these classes: none of this model's {len(names)} classes is in the data"
+        remedy = _other_classes_remedy(names, missing, pool.classes, can_rename=can_rename)
         raise InvalidInput(Problem(where, rule, listed(missing or names), remedy))
     return np.array([number[name] for name in names], dtype=np.int64)
+
+
+def _other_classes_remedy(
+    names: Sequence[str], missing: Sequence[str], classes: Sequence[str], *, can_rename: bool
+) -> str:
+    """Return the remedy for a model with the classes `names`, of which `missing` are not among the data's `classes`."""
+    rename: str = "make it return the names of the data"
+    if can_rename and len(names) == len(classes):
+        rename = Remedy("list them in the model's order: ", ModelKeys(options={"classes": list(classes)}))
+    elif can_rename:
+        rename = "rename the labels in the data"
+
+    are_positions = all(name.removeprefix("LABEL_").isdecimal() for name in missing)
+    if missing and are_positions and not any(map(str.isdecimal, classes)):
+        return "list all of its classes in `data.classes`, in the model's order, including those that no row has"
+
+    if 0 < len(missing) < len(names) or (missing and not can_rename):
+        extend = (
+            f"if the rows only lack these classes, list all in `data.classes`: {in_yaml(sorted({*classes, *missing}))}"
+        )
+        return Remedy(extend, "; or, if the model uses different names for the same classes, ", rename)
+
+    if missing and len(names) != len(classes):
+        return (
+            f"use a model trained on these classes: none of this model's {len(names)} classes is in the data; "
+            "or name the right column in `data.label`"
+        )
+    return rename
 
 
 def known_by_order(found: Sequence[Any], columns: IntArray, pool: Pool, given: object = None) -> tuple[str, ...]:
@@ -141,7 +166,7 @@ def named(answers: NDArray[Any], pool: Pool, where: str) -> Probabilities:
     """(items, classes): certainties from a model's answers, given as names or numbers of classes."""
     found, place = np.unique(answers.astype(np.str_), return_inverse=True)
     numbers, known = one_each(place.reshape(-1), found.tolist())
-    return certain(pool_classes(known, pool, where)[numbers], len(pool.classes))
+    return certain(pool_classes(known, pool, where, can_rename=False)[numbers], len(pool.classes))
 
 
 def decided(probs: Probabilities, answers: IntArray) -> Probabilities:

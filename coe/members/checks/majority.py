@@ -54,7 +54,5 @@ def _causes(member: Member, table: PredictionTable, answers: IntArray, has_zeros
         yield "labels that start at 1, while the model's classes start at 0 (save the data with the training labels, y - 1)"
     if member.runner == "xgboost" and has_zeros and "gaps" not in member.options:
         yield f"training on a sparse matrix, where a zero is a missing value (write `{line_with(member, 'gaps', '0')}`)"
-    elif member.runner in ("sklearn", "onnx") and has_zeros:
-        yield "XGBoost trained on a sparse matrix (save it with save_model, and write `{xgboost: model.ubj, gaps: 0}`)"
     if len(np.unique(answers)) == 1 and answers[0] >= 0:
         yield "a model that has learned nothing, since it gives every row the same answer"

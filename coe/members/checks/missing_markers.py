@@ -48,6 +48,7 @@ def infer_placeholders(member: Member, pool: Pool, folder: Path, rows: Batch) ->
 
     Raises:
         InvalidInput: Such a category is one of several markers in its column, which the rows no longer distinguish.
+            Or the model has no option by which it could receive the category.
     """
     hidden = _find_hidden_categories(member, pool, folder, rows)
     if not hidden:
@@ -55,11 +56,9 @@ def infer_placeholders(member: Member, pool: Pool, folder: Path, rows: Batch) ->
 
     listed = ", ".join(f"{category!r} in '{column.name}'" for column, category in hidden.items())
     if member.runner not in RUNNERS_WITH_PLACEHOLDER:
-        note = (
-            f"{member.name} seems to have been trained with the category {listed}, but receives a missing value "
-            f"instead, as from pandas.read_csv. If so, {USE_PARQUET}."
-        )
-        return InferredOptions(note=note)
+        rule = f"was trained with the category {listed}, but the data file's format makes that a missing value"
+        remedy = f"read the file with pandas.read_csv(..., keep_default_na=False), and {USE_PARQUET}"
+        raise InvalidInput(Problem(f"model '{member.name}'", rule, remedy=remedy))
 
     for column, category in hidden.items():
         if len(column.gaps) > 1:

@@ -73,7 +73,7 @@ class NamedOutputs:
 
         if scores := _pipeline_scores(output):
             names = [self._aliases.get(label, label) for label in scores]
-            columns = pool_classes(names, self._pool, self._where).tolist()
+            columns = pool_classes(names, self._pool, self._where, can_rename=False).tolist()
             by_column = dict(zip(columns, scores.values(), strict=True))
             is_complete = len(by_column) == len(classes)
             return by_column if is_complete else {max(by_column, key=by_column.__getitem__): 1.0}

@@ -21,6 +21,7 @@ from coe.members.inferred_options import InferredOptions
 from coe.members.own_classes import own_classes
 from coe.members.score_scale import infer_score_scale, is_scale_open, score_scale_note
 from coe.members.shorthand import member_from
+from coe.members.stated_options import with_stated_options
 from coe.project.cache import digest, file_digest
 from coe.project.file import FILE, Data
 from coe.project.folder import ProjectFolder, location
@@ -30,8 +31,10 @@ from coe.project.stages import hub_models, long_texts, multi_label
 from coe.project.stages.input_dtype import with_input_dtype
 from coe.project.stages.input_options import infer_input_options, with_input_options
 from coe.project.stages.log_classes import classes_in_log
+from coe.project.stages.model_classes import label_names, with_model_classes
 from coe.project.stages.model_inputs import model_inputs, with_text_columns
 from coe.project.stages.round_files import StoredRound, stored_round
+from coe.project.stages.unstated_keys import refuse_unstated_keys
 from coe.types import BEST, Member, Pool
 from coe.types.notes import Note, with_code
 from coe.types.pool import Column, ScoreScale
@@ -92,16 +95,21 @@ class Inputs:
         if self.round is not None and _names(rows.columns) == _names(self.round.settings.columns):
             rows = replace(rows, columns=self.round.settings.columns)
 
-        if settings.classes and not (file.is_label_free or file.is_multi_label):
+        if file.is_label_free or file.is_multi_label:
+            return rows
+        if settings.classes:
             return rows.in_classes(tuple(map(spelled, settings.classes)))
-        return rows
+        return with_model_classes(self._project, settings, rows)
 
     @cached_property
     def pool(self) -> Pool:
         """The models of `coe.yaml`, with the data's classes and input format. It has no students."""
         pool = with_input_options(self._configured_pool, self._input_options)
         members = tuple(with_corrected_reading(member, pool) for member in pool.members)
-        return pool.model_copy(update={"members": members, "token_limits": self.token_limits})
+        pool = pool.model_copy(update={"members": members, "token_limits": self.token_limits})
+
+        refuse_unstated_keys(self._project, pool, self.rows)
+        return pool
 
     @property
     def classes_from_log(self) -> tuple[str, ...]:
@@ -144,6 +152,10 @@ class Inputs:
         members = [long_texts.with_long_texts(member, project.file, is_text=rows.is_text) for member in members]
 
         settings = data_settings(project)
+        labels = () if project.file.is_multi_label else rows.classes or ()
+        data_classes = tuple(map(spelled, settings.classes)) or labels
+        members = [with_stated_options(member, project.folder, data_classes) for member in members]
+
         if settings.answers is not None:
             members = _with_logged_reference(project, members)
         elif self.round is not None:
@@ -151,7 +163,7 @@ class Inputs:
         has_own_classes = is_label_free or project.file.is_multi_label
         pool = Pool(
             name=project.name,
-            classes=("0", "1") if has_own_classes else _label_names(rows),  # a placeholder for now
+            classes=("0", "1") if has_own_classes else label_names(rows),  # a placeholder for now
             input_shape=rows.x.shape[1:],
             input_dtype=_input_dtype(rows),
             is_pixels=not rows.is_picture and rows.found.has_images,
@@ -187,7 +199,10 @@ class Inputs:
                 parts.extend(content_hashes(self.rows.x))  # the table may hold only the images' paths
             if self.rows.is_picture and any(map(_decodes_images, self._configured_pool.members)):
                 parts.append("image files")  # images of one size are otherwise pixels, which have other splits
-        if project.file.is_multi_label:
+        has_model_classes = (
+            summary is not None and not settings.classes and len(self.rows.classes or ()) > summary.classes
+        )
+        if project.file.is_multi_label or has_model_classes:
             parts += self.rows.classes or ()
         if self.rows.x.dtype.kind in "iu":
             parts.append(self.rows.x.dtype.name)
@@ -370,10 +385,6 @@ def _no_classes_problem(project: ProjectFolder, model: str) -> Problem:
     rule = f"must list the classes, because the rows have no labels and {model} does not provide class names"
     remedy = Remedy("write ", keys, ", in the model's order")
     return Problem(location(project, "data"), rule, remedy=with_project_values(remedy, project))
-
-
-def _label_names(rows: DataSet) -> tuple[str, ...]:
-    return rows.classes or tuple(str(number) for number in range(int(rows.y.max()) + 1))
 
 
 def _with_logged_reference(project: ProjectFolder, members: Sequence[Member]) -> list[Member]:

@@ -19,13 +19,19 @@ POOL = Pool(classes=("cat", "dog"), input_shape=(1,), members=(Member(name="m", 
             ["tench", "cock", "hen"],
             "use a model trained on these classes: none of this model's 3 classes is in the data",
         ),
-        (["cat", "dog", "hen"], "add rows with these labels"),
+        (["cat", "dog", "hen"], r"list all in `data.classes`: \[cat, dog, hen\].*rename the labels in the data$"),
+        (["0", "1", "2"], "list all of its classes in `data.classes`, in the model's order"),
         (["chat", "chien"], "list them in the model's order"),
     ],
 )
 def test_each_kind_of_mismatch_has_its_remedy(found: list[str], remedy: str) -> None:
     with pytest.raises(InvalidInput, match=f"must have the same classes as the data: cat, dog.*{remedy}"):
         pool_classes(found, POOL, "model 'm'")
+
+
+def test_the_option_classes_is_not_proposed_for_answers_that_it_cannot_rename() -> None:
+    with pytest.raises(InvalidInput, match=r"make it return the names of the data$"):
+        named(np.array(["chat", "chien"]), POOL, "model 'm'")
 
 
 def test_unnamed_classes_of_transformers_are_the_numbers_of_the_data() -> None:
