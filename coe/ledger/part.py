@@ -6,6 +6,7 @@ import contextlib
 import gzip
 import os
 import re
+import zlib
 from pathlib import Path
 
 from coe.io.storage.permissions import private_mode
@@ -93,5 +94,5 @@ def is_ledger(path: Path) -> bool:
     try:
         with gzip.open(path) if path.suffix == ".gz" else path.open("rb") as file:
             return file.read(len(BEGINS)) == BEGINS
-    except OSError, EOFError:
+    except OSError, EOFError, zlib.error:
         return False

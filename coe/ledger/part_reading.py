@@ -1,6 +1,6 @@
 """One file of a ledger, read as a stream: its header, its records, its remarks, and whether its end is torn.
 
-A killed writer can tear its last line and nothing else, so a reader accepts exactly that, and counts it.
+A kill or a power loss can tear the end of a file and nothing else, so a reader accepts exactly that, and counts it.
 """
 
 from __future__ import annotations
@@ -27,6 +27,11 @@ BLOCK = 2**15
 """Bytes of a file that are in memory at once."""
 HEADER_BLOCK = 2**9
 """The same, if only its first lines are needed."""
+GZIP_MAGIC = b"\x1f\x8b\x08"
+MAX_TRAILER_ZEROS = 3
+"""A gzip member ends with the size of its text, in four bytes."""
+TORN = b"?"
+"""Stands for bytes that cannot be decompressed, so that they count as a torn line."""
 
 
 @dataclass
@@ -167,23 +172,64 @@ def _blocks(path: Path, block_bytes: int) -> Iterator[bytes]:
 
 
 def _unpacked(path: Path, packed: Iterator[bytes]) -> Iterator[bytes]:
-    """The bytes of a gzip file up to the point where it is torn: a kill may have cut off the last member."""
-    member, is_begun, came = zlib.decompressobj(wbits=31), False, False
-    for block in packed:
+    """The bytes of a gzip file up to the point where it is torn. Each write has added one member."""
+    member = zlib.decompressobj(wbits=31)
+    has_whole_member = is_begun = has_text = False
+
+    for block in _before_zeros(packed):
+        if block is None:
+            yield TORN
+            return
+
         rest = block
         while rest:
             try:
                 piece = member.decompress(rest)
             except zlib.error as error:
-                raise InvalidInput(Problem(str(path), "is not valid gzip", str(error))) from None
-            is_begun, came = True, came or piece != b""
+                if not has_whole_member or _has_member(rest[1:], packed):
+                    raise InvalidInput(Problem(str(path), "is not valid gzip", str(error))) from None
+                yield TORN
+                return
+
+            is_begun = True
+            has_text = has_text or piece != b""
             yield piece
+
             rest = member.unused_data
             if member.eof:
-                member, is_begun, came = zlib.decompressobj(wbits=31), False, False
-    if is_begun:  # torn: the text before counts up to its last whole line
+                member = zlib.decompressobj(wbits=31)
+                has_whole_member = True
+                is_begun = has_text = False
+
+    if is_begun:  # The text counts up to its last whole line.
         piece = member.flush()
-        yield piece if piece or came else b"?"  # nothing could be decompressed; it still counts as a torn line
+        yield piece if piece or has_text else TORN
+
+
+def _before_zeros(packed: Iterator[bytes]) -> Iterator[bytes | None]:
+    """Yield a file without the zeros at its end, and then None if they are more than a member ends with.
+
+    A power loss can leave zeros in place of the last writes. Within a member, they would decompress to false lines.
+    """
+    zeros = 0
+    for block in packed:
+        if content := block.rstrip(b"\0"):
+            yield bytes(zeros) + content
+            zeros = 0
+        zeros += len(block) - len(content)
+
+    if zeros > MAX_TRAILER_ZEROS:
+        yield None
+
+
+def _has_member(start: bytes, packed: Iterator[bytes]) -> bool:
+    """Return whether another member begins in the rest of a file."""
+    window = start
+    for block in packed:
+        if GZIP_MAGIC in window:
+            return True
+        window = window[-len(GZIP_MAGIC) :] + block
+    return GZIP_MAGIC in window
 
 
 def _parsed(path: Path, number: int, line: bytes) -> Any:

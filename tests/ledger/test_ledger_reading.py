@@ -10,6 +10,7 @@ import pytest
 from hypothesis import given
 from hypothesis import strategies as st
 
+from coe.errors import InvalidInput
 from coe.ledger import Ledger, LedgerLimits, LedgerReader, part_reading, read_ledger
 from coe.ledger.node_time import Spans, node_time_once
 from coe.types.records import Answer, BatchRun, NodeSpan, Record
@@ -74,6 +75,32 @@ def test_a_packed_ledger_torn_in_its_last_group_keeps_the_groups_before(
         assert found[:1] == ["a"]
         assert found == ["a", "b", "c"][: len(found)]
         assert any("is not closed" in note for note in reader.notes)
+
+
+@pytest.mark.parametrize("block", [7, 2**15])
+def test_a_power_loss_takes_only_the_end_of_a_compressed_ledger(
+    tmp_path: Path, monkeypatch: pytest.MonkeyPatch, block: int
+) -> None:
+    monkeypatch.setattr(part_reading, "BLOCK", block)
+    whole = gzip.compress(HEADER) + gzip.compress(b'["A","a",0,1,0,1,1.0,false]\n')
+    last = gzip.compress(b"".join(b'["A","%d",0,1,0,1,1.0,false]\n' % number for number in range(9)))
+
+    for end in [b"stale bytes of another file", *(last[:kept] + bytes(300) for kept in range(len(last) + 1))]:
+        (tmp_path / "run.jsonl.gz").write_bytes(whole + end)
+        reader = LedgerReader(tmp_path)
+        found = [record.query_id for record in reader if isinstance(record, Answer)]
+
+        assert found == list("a012345678")[: max(1, len(found))]
+        assert reader.torn_lines == 1
+    assert len(found) == 10
+
+
+def test_damage_within_a_compressed_ledger_is_no_torn_end(tmp_path: Path) -> None:
+    line = gzip.compress(b'["A","a",0,1,0,1,1.0,false]\n')
+    (tmp_path / "run.jsonl.gz").write_bytes(gzip.compress(HEADER) + line + bytes(4096) + line)
+
+    with pytest.raises(InvalidInput, match="is not valid gzip"):
+        list(LedgerReader(tmp_path))
 
 
 def test_node_time_that_follows_on_is_one_span(tmp_path: Path) -> None:
