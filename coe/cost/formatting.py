@@ -6,6 +6,7 @@ from collections.abc import Iterable, Sequence
 from datetime import UTC, datetime
 
 from coe.types.base import significant
+from coe.types.cascades import Cascade
 from coe.types.loads import DAY_S
 from coe.types.sums import HOUR_S
 
@@ -104,6 +105,16 @@ def align_row(cells: Iterable[str], widths: Sequence[int], sides: str) -> str:
 def percent(value: float | None, digits: int = 1) -> str:
     """A share: ``41.2%``."""
     return UNKNOWN if value is None else f"{100 * value + 0.0:.{digits}f}%"
+
+
+def shadow_mode(live_share: float) -> str:
+    """Shadow mode, with the share of the queries that get the cascade's answer: ``shadow mode with 10% live``."""
+    return f"shadow mode with {significant(100 * live_share, 6)}% live" if live_share else "shadow mode"
+
+
+def served_cascade(cascade: Cascade) -> str:
+    """A cascade's tiers, and its shadow mode if it has one."""
+    return cascade.in_words + ("" if cascade.shadow_of is None else f", in {shadow_mode(cascade.live_share)}")
 
 
 def signed_percent(value: float | None) -> str:

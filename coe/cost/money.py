@@ -12,6 +12,7 @@ import math
 from collections.abc import Mapping
 from typing import ClassVar
 
+from coe.cost.formatting import shadow_mode
 from coe.cost.model import HOURS_PER_MONTH, SECONDS_PER_HOUR, monthly_mistakes_usd, monthly_usd, saved_share
 from coe.cost.node_room import model_vcpus
 from coe.cost.paid_capacity import IDLE_UNIT, idle_usd_per_hour
@@ -43,6 +44,7 @@ class Monthly(ExtendedModel):
         "unserved",
         "is_shadow",
         "is_for_accuracy",
+        "live_share",
     )
     usd: float
     single_usd: float | None = None
@@ -59,6 +61,8 @@ class Monthly(ExtendedModel):
     """The share of the requests that the plan has no capacity for, if that alone misses the SLO; otherwise 0."""
     is_shadow: bool = False
     """True in shadow mode, which is not meant to save anything."""
+    live_share: float = 0.0
+    """In shadow mode, the share of the queries that get the cascade's answer."""
     is_for_accuracy: bool = False
     """True if the plan pays for accuracy, through a required gain or a budget. A higher cost is then intended."""
     is_prescribed: bool = False
@@ -124,10 +128,11 @@ class Monthly(ExtendedModel):
     def _costs(self) -> str:
         about = "about " if self.basis else ""
         costs = f"{about}{dollars(self.usd)} a month"
-        if self.is_shadow and self.single_usd is not None:
-            return f"Shadow mode: {costs}, against {dollars(self.single_usd)} for {self.single_in_words}."
         if self.is_shadow:
-            return f"Shadow mode: {costs}."
+            against = (
+                "" if self.single_usd is None else f", against {dollars(self.single_usd)} for {self.single_in_words}"
+            )
+            return f"{_capital(shadow_mode(self.live_share))}: {costs}{against}."
         if self.is_single and self.is_prescribed:
             return f"One model, as coe.yaml specifies: {self.single} alone costs {costs}."
         if self.is_single and self.is_for_accuracy:
@@ -207,6 +212,7 @@ def monthly_against(
         is_only_single_autoscaled=is_fixed and not (single and single.servers),
         unserved=_unserved(plan) if usd_per_hour is None else 0.0,
         is_shadow=plan.cascade.shadow_of is not None,
+        live_share=plan.cascade.live_share,
         is_for_accuracy=plan.workload.seeks_accuracy,
         is_prescribed=len(plan.cascade.members) == 1 and EXPLICIT_CASCADE in plan.inputs,
         is_single_uncertified=single is not None and single.is_uncertified,

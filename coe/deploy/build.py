@@ -20,6 +20,7 @@ import ray
 from ray.serve.schema import ServeDeploySchema
 
 import coe
+from coe.cost.formatting import served_cascade
 from coe.deploy.image import PROGRAM, PROJECT, PROJECT_URI, for_installed_ray
 from coe.deploy.image import WRITTEN_IMPORT_PATH as WRITTEN_IMPORT_PATH
 from coe.deploy.manifests.cluster_files import NAMES, RAY_SERVICE, cluster_files, code_uri, comment, first_line
@@ -195,7 +196,7 @@ def header(plan: AnyPlan) -> str:
     if isinstance(plan, ServerPlan):
         what = f"{', '.join(each.deployment for each in plan.placements)}: ${plan.usd_per_hour:.3f} per hour"
     else:
-        what = f"{plan.cascade.in_words}: ${plan.cost.usd_per_hour_allocation:.3f} per hour"
+        what = f"{served_cascade(plan.cascade)}: ${plan.cost.usd_per_hour_allocation:.3f} per hour"
         what += f" at {plan.workload.rate_per_s:g} queries/s"
     if isinstance(plan, ServerPlan):
         nodes = f"each with the label {NODE_TYPE_LABEL}=<node type>"

@@ -18,6 +18,7 @@ from pathlib import Path
 
 import numpy as np
 
+from coe.cost.formatting import served_cascade
 from coe.cost.money import dollars, monthly
 from coe.deploy.services.deployable import Deployable
 from coe.deploy.services.deployment_record import (
@@ -208,7 +209,7 @@ def planning_inputs(project: ClassifierProject) -> str:
 def _summarize(plan: Plan) -> str:
     certificate = plan.cascade.certificate
     certified = "" if certificate is None else f"; certified on {certificate.items:,} rows"
-    return f"{plan.cascade.in_words}; {dollars(monthly(plan).usd)} a month{certified}"
+    return f"{served_cascade(plan.cascade)}; {dollars(monthly(plan).usd)} a month{certified}"
 
 
 def _deployed_paths(source: Deployable, plan: Plan) -> list[Path]:

@@ -2,7 +2,7 @@
 
 from __future__ import annotations
 
-from coe.cost.formatting import seconds
+from coe.cost.formatting import seconds, served_cascade
 from coe.cost.money import SAME, dollars, monthly
 from coe.types import Offer, Placement, Plan
 from coe.types.cascades import PassedOver
@@ -57,7 +57,7 @@ def plan_summary(plan: Plan, served: Plan | None) -> str:
 def _key_facts(plan: Plan) -> tuple[str, str, str]:
     last_tier = " + ".join(plan.cascade.tiers[-1].members)
     return (
-        plan.cascade.in_words + (", in shadow mode" if plan.cascade.shadow_of else ""),
+        served_cascade(plan.cascade),
         f"{last_tier} handles {plan.stats.reach[-1]:.0%} of queries",
         f"{dollars(monthly(plan).usd)} a month",
     )

@@ -84,8 +84,8 @@ def sections(report: Report) -> tuple[Section, ...]:
 def cascade(report: Report) -> str:
     """The tiers in a line: ``small + other, then large``."""
     tiers = ", then ".join(" + ".join(tier.members) for tier in report.tiers)
-    is_shadow = report.month is not None and report.month.is_shadow
-    return f"{tiers} (shadow mode)" if is_shadow else tiers
+    month = report.month
+    return tiers if month is None or not month.is_shadow else f"{tiers} ({formatting.shadow_mode(month.live_share)})"
 
 
 def traffic(report: Report) -> str:
