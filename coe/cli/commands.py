@@ -239,15 +239,13 @@ def down(
     """
     from coe.deploy.services.shutdown import describe_other_service
     from coe.deploy.services.shutdown import down as end
+    from coe.project.running import running
 
     set_project(folder)
     with naming_application(name):
         project = ProjectFolder(folder)
-        say(
-            "stopped"
-            if end(project, address, say)
-            else describe_other_service(project, address) or "nothing was running"
-        )
+        otherwise = "nothing was running" if running(project) is None else "nothing was stopped"
+        say("stopped" if end(project, address, say) else describe_other_service(project, address) or otherwise)
 
 
 def report(

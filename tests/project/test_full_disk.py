@@ -93,6 +93,7 @@ def test_every_form_of_the_report_states_the_gap_until_the_disk_has_room(project
         text = print_report(capsys, project.folder, *options)
         assert f"({count_answers(RECORDS[HALF:])} answers) since" in text, options
         assert NO_SPACE in text, options
+    assert NO_SPACE in print_report(capsys, project.folder, "--query", "unwritten")
 
     ledger.close()
     report = project.report()

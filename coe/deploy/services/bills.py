@@ -2,6 +2,7 @@
 
 from __future__ import annotations
 
+import logging
 from collections.abc import Iterator, Sequence
 from typing import TYPE_CHECKING, NamedTuple
 
@@ -10,7 +11,7 @@ from coe.cost.machines import is_part_of_here
 from coe.cost.money import dollars
 from coe.cost.replay import memory_s
 from coe.deploy.services.ledgers import fetch_from_store
-from coe.deploy.services.on_cluster import collect, other_services_notice
+from coe.deploy.services.on_cluster import collect_records, other_services_notice
 from coe.deploy.up.deployed_project import DeployedProject
 from coe.errors import PROJECT, Command, InvalidInput, Problem
 from coe.io.storage import files
@@ -37,6 +38,8 @@ if TYPE_CHECKING:
     from coe.deploy.services.project import ClassifierProject
     from coe.types.tables import PredictionTable
 
+log = logging.getLogger("coe")
+
 BENCH = "bench.json"
 """The file in `.coe` with the last run of `coe bench`."""
 NOT_AUTOSCALED = "This machine cannot autoscale, so both sides are priced as fixed fleets."
@@ -60,13 +63,13 @@ def report(project: ClassifierProject, *, benched: bool = False) -> Report:
         project: The deployed project.
         benched: Report only on the last run of `coe bench`.
     """
-    service = collect(project, every_line=benched)
+    service = collect_records(project, every_line=benched)
     served_path = project.cache.path(SERVED)
     if not served_path.exists():
         # The project may have been deployed from elsewhere, to clusters that write their ledgers to a store.
         if not benched and (served := _plans_with_records(project)):
             latest = max(served, key=lambda entry: entry.ledger.started_s)
-            return _bill(project, latest.plan)
+            return _bill(project, latest.plan, notes=[*filter(None, [service.unreachable])])
         raise InvalidInput(Problem(str(project.folder), "has not been deployed yet", remedy=_deploy_remedy(project)))
 
     try:
@@ -75,7 +78,8 @@ def report(project: ClassifierProject, *, benched: bool = False) -> Report:
         rule = "cannot be read, so the deployed plan is unknown"
         raise InvalidInput(Problem(str(served_path), rule, remedy=f"run: {Command('up')}")) from None
 
-    notes = [note for note in (service.outdated, pin_notice(project.cache), other_services_notice(project)) if note]
+    notices = (service.unreachable, service.outdated, pin_notice(project.cache), other_services_notice(project))
+    notes = [notice for notice in notices if notice]
     if not is_local(plan):
         notes += service.notes
 
@@ -116,13 +120,18 @@ def other_charges(project: ClassifierProject, served: ServedPlan, bill: Bill | R
     return cloud_lines(served.plan, bill, served.ledger.clusters, project.file.service.billing.usd_per_month)
 
 
-def served_plans(project: ClassifierProject) -> list[ServedPlan]:
+def served_plans(project: ClassifierProject, *, every_line: bool = False) -> list[ServedPlan]:
     """Collect the ledgers from all clusters, and return every plan that has records.
+
+    Args:
+        project: The deployed project.
+        every_line: Whether to fetch the lines of a large ledger, and not only its sums.
 
     Raises:
         InvalidInput: A ledger's plan is missing.
     """
-    collect(project)
+    if notice := collect_records(project, every_line=every_line).unreachable:
+        log.warning("%s", notice)
     return _plans_with_records(project)
 
 
@@ -135,7 +144,7 @@ def served_plans_in(project: ClassifierProject, period: Period) -> tuple[list[Se
     Raises:
         InvalidInput: A ledger's plan is missing.
     """
-    collect(project)
+    service = collect_records(project)
     folder = project.cache.path(LEDGER)
     fetch_from_store(project, folder)
 
@@ -145,7 +154,7 @@ def served_plans_in(project: ClassifierProject, period: Period) -> tuple[list[Se
         lookback_s = HOUR_S + (0.0 if plan.month is None else memory_s(plan.month.scaling))
         ledger.limit_sums_to((period[0] - lookback_s, period[1]))
         served.append(ServedPlan(plan, ledger))
-    return served, [*unwritten_notes(folder), *filter(None, [other_services_notice(project)])]
+    return served, [*unwritten_notes(folder), *filter(None, [service.unreachable, other_services_notice(project)])]
 
 
 def is_estimate(plan: Plan) -> bool:

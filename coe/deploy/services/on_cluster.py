@@ -49,6 +49,8 @@ class Found:
     """The assumptions about the prices of its nodes."""
     outdated: str = ""
     """A notice of the project's files that have changed since the deployment; empty if none has."""
+    unreachable: str = ""
+    """A notice that its cluster does not answer; empty if it does."""
 
 
 def remote_ledger(project: ProjectFolder) -> str:
@@ -180,6 +182,23 @@ def collect(
     recall_named_service(project)
     _from_this_machine(project)
     return Found()
+
+
+def collect_records(project: ProjectFolder, *, every_line: bool = False) -> Found:
+    """`collect` for a report, which makes do with the records on this machine if the cluster of `coe up` is gone."""
+    try:
+        return collect(project, every_line=every_line)
+    except Unavailable as error:
+        state = running(project)
+        if state is None or is_reachable(state.address):
+            raise
+
+        _from_this_machine(project)
+        notice = (
+            f"This report has only the records on this machine, and may lack the latest ones: {error}. "
+            f"If that cluster is gone, run: {Command('down')}"
+        )
+        return Found(unreachable=notice)
 
 
 def _from_cluster(project: ProjectFolder, address: str, every_line: bool) -> Found:

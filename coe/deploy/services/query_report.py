@@ -8,9 +8,11 @@ from typing import TYPE_CHECKING, Any
 from coe.cascade.explanation import TierExplanation, explain_answer, explanation_lines
 from coe.cost import formatting
 from coe.deploy.services.bills import served_plans
-from coe.deploy.services.on_cluster import collect
 from coe.errors import InvalidInput, Problem
+from coe.ledger.reading import DISK_FULL, unwritten_notes
+from coe.ledger.unwritten import is_disk_full
 from coe.project.kind import Output, json_text
+from coe.project.store_entries import LEDGER
 from coe.types import Plan
 from coe.types.causes import Cause
 from coe.types.records import Answer
@@ -28,13 +30,14 @@ def report_on_query(project: ClassifierProject, query_id: str, *, as_json: bool)
     Raises:
         InvalidInput: No ledger has a line for that ID.
     """
-    collect(project, every_line=True)
-    served = served_plans(project)
+    served = served_plans(project, every_line=True)
     found = [(plan, answer) for plan, ledger in served for answer in ledger.answers_to(query_id)]
     if not found:
         remedy = "use the `id` of an answer; the ledger has it a second later, and until `keep_days` ends"
         if any(ledger.is_sampled for _, ledger in served):
             remedy = "set `service.ledger.sample: 1`, since this ledger has lines for only some of the queries"
+        if gaps := _unwritten(project):
+            remedy = f"its record may be among those that are missing. {gaps}"
         raise InvalidInput(Problem("--query", "is in no ledger of this project", query_id, remedy))
 
     latest = sorted(found, key=lambda entry: entry[1].done_s)[-MAX_SHOWN:]
@@ -44,6 +47,12 @@ def report_on_query(project: ClassifierProject, query_id: str, *, as_json: bool)
     if as_json:
         return Output(verbatim=json_text([_as_json(*entry) for entry in latest]), notes=notes)
     return Output(verbatim="\n\n".join("\n".join(_lines(*entry)) for entry in latest), notes=notes)
+
+
+def _unwritten(project: ClassifierProject) -> str:
+    """Describe the records that the ledger's disk has rejected, if there are any."""
+    folder = project.cache.path(LEDGER)
+    return " ".join(unwritten_notes(folder)) or (DISK_FULL if is_disk_full(folder) else "")
 
 
 def _tiers(plan: Plan, answer: Answer) -> list[TierExplanation]:

@@ -30,7 +30,8 @@ LOCK_TIMEOUT_S = 30.0
 def down(project: ProjectFolder, address: str | None = None, notify: Notify = lambda _: None) -> bool:
     """Stop the service that `up` started, with the cluster if it started that too. Return whether one was running.
 
-    With `--name`, it does not matter which command or clone has deployed the service.
+    With `--name`, it does not matter which command or clone has deployed the service. If the cluster of `up` does not
+    answer, the service is only forgotten.
     """
     recall_service(project, address)
     check_cluster_choice(project, address, "down")
@@ -47,7 +48,26 @@ def down(project: ProjectFolder, address: str | None = None, notify: Notify = la
             if address is None:
                 raise InvalidInput(Problem("--name", "needs a cluster", remedy="add --address, or set RAY_ADDRESS"))
 
-        return stop_local_cluster(project) if address is None else _stop_application(project, address, notify)
+        if address is None:
+            return stop_local_cluster(project)
+
+        state_path = project.cache.path(STATE)
+        try:
+            return _stop_application(project, address, notify)
+        except Unavailable as error:
+            if state is None or not _is_lost(state, address):
+                raise
+
+            state_path.unlink(missing_ok=True)
+            stop = Command("down", "--name", state.application, "--address", address)
+            log.warning("%s, so coe now treats it as gone. If it comes back, stop its service with: %s", error, stop)
+            return False
+
+
+def _is_lost(state: RunningService, address: str) -> bool:
+    """Return whether a command means the service that `up` started, and its cluster does not answer."""
+    is_meant = state.address == address and command_application.get() in (None, state.application)
+    return is_meant and not state.owns_cluster and not is_reachable(address)
 
 
 def stop_local_cluster(project: ProjectFolder) -> bool:
