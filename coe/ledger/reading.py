@@ -178,6 +178,16 @@ class LedgerReader:
         return max(self._ledgers, key=lambda ledger: ledger.header.started_s).header.one_in > 1
 
     @property
+    def has_samples(self) -> bool:
+        """Whether the lines of any ledger are a sample."""
+        return any(ledger.header.one_in > 1 for ledger in self._ledgers)
+
+    @property
+    def expired_files(self) -> int:
+        """The number of files of lines that are gone."""
+        return sum(ledger.count_expired_files() for ledger in self._ledgers)
+
+    @property
     def needs_sums(self) -> bool:
         """True where a bill from the lines would be incomplete, or take long."""
         sizes = (path.stat().st_size for ledger in self._ledgers for path in ledger.lines.values())

@@ -111,6 +111,11 @@ class StoredLedger:
             count = max(count, part.records_before + part.held)
         return count
 
+    def count_expired_files(self) -> int:
+        """Return the number of its files of lines that are gone."""
+        sums = self.latest_sums()
+        return max([0 if sums is None else sums.reached.part, *self.lines]) - len(self.lines)
+
     def has_every_line(self) -> bool:
         """False where its sums know more than its lines: these are a sample, deleted, or on another machine."""
         if not self.sums:

@@ -18,6 +18,7 @@ LOCK = "lock"
 LOCK_HOLDER = "lock.json"
 DRAFT = "draft"
 ROUNDS = "rounds.json"
+VERDICTS = "verdicts"
 SERVICES = "services"
 STATE = "service.json"
 SERVICE_INDEX = "services.json"
@@ -31,6 +32,7 @@ HISTORY_FILE = f"{HISTORY_FOLDER}/rows.npz"
 
 _PER_SERVICE = (
     LEDGER,
+    VERDICTS,
     "bench.json",
     STATE,
     "served-plan.yaml",
@@ -136,6 +138,12 @@ ENTRIES = (
         "record",
         "The [ledger](storage.md), and the last load test",
         "Past costs cannot be reported",
+    ),
+    StoreEntry(
+        (f"{VERDICTS}/",),
+        "record",
+        "The [verdicts of labels](../accuracy/monitoring.md#judge-a-shadow-with-labels)",
+        "A cascade that has failed can go live",
     ),
     StoreEntry(
         ("served-plan.yaml", "served-servers.yaml", "served/", "deployed/"),

@@ -10,7 +10,7 @@ from coe.cli.console import say, show
 from coe.deploy.retraining.label_file import read_labels
 from coe.utils.escapes import escape_cell, unescape_cell
 
-NAMES = ("=x", "'=x", "-1", "@home", "\x1b[31mred", "+\x9b2J", "bell\x07", "plain", "C:\\x41")
+NAMES = ("=x", "'=x", "-1", "@home", "\x1b[31mred", "+\x9b2J", "bell\x07", "plain", "C:\\x41", "\\x41\x07")
 
 
 @pytest.mark.parametrize("name", NAMES)

@@ -20,7 +20,7 @@ LABEL_COLUMNS = ("label", "labels")
 
 
 def read_labels(path: Path, classes: Sequence[str]) -> dict[str, int]:
-    """Return the class index for each query ID. Rows with an empty label are left out.
+    """Return the class index for each query ID as it is written. Rows with an empty label are left out.
 
     Raises:
         InvalidInput: A column is missing, a label is not a class, or an ID has two different labels.
@@ -46,6 +46,17 @@ def read_class_names(path: Path, pool: Pool) -> dict[str, str]:
     return _read(path, name_of_set)
 
 
+def possible_ids(cell: str) -> set[str]:
+    """Return the IDs that a cell may mean. A person may have added spaces, and `--differing` escapes."""
+    return {cell, unescape_cell(cell), spelled(cell), unescape_cell(spelled(cell))}
+
+
+def by_possible_id(names: Mapping[str, str]) -> dict[str, str]:
+    """Return labels under every ID that their cells may mean. The closest spelling decides."""
+    loose = {query_id: name for cell, name in names.items() for query_id in possible_ids(cell)}
+    return loose | dict(names) | {unescape_cell(cell): name for cell, name in names.items()}
+
+
 def _read(path: Path, name_of: Callable[[object, str], str]) -> dict[str, str]:
     """Return a name for each query ID with a label. `name_of` gets the label's cell and its location."""
     table = read_table(path)
@@ -61,7 +72,7 @@ def _read(path: Path, name_of: Callable[[object, str], str]) -> dict[str, str]:
         if not text:
             continue
 
-        query_id = _text_of(id_cell)
+        query_id = id_cell if isinstance(id_cell, str) else _text_of(id_cell)
         if not query_id:
             raise InvalidInput(Problem(table.place(row), "has a label, but no ID", text, "fill in the query's ID"))
 

@@ -15,7 +15,7 @@ from coe.deploy.retraining.answer_history import AnswerHistory
 from coe.deploy.retraining.candidate import drafting
 from coe.deploy.retraining.data_key import data_keys, describe_sample, replacement_notes
 from coe.deploy.retraining.incumbent import Incumbent
-from coe.deploy.retraining.label_file import read_class_names
+from coe.deploy.retraining.label_file import by_possible_id, read_class_names
 from coe.deploy.retraining.replayed_rows import without_replayed_rows
 from coe.deploy.retraining.retraining import retrain
 from coe.deploy.retraining.sample_shortfall import Shortfall, observed_shortfall
@@ -257,7 +257,7 @@ def _sample_to_certify(incumbent: Incumbent, labels_path: Path | None) -> tuple[
         remedy = f"run `{Command('sample')}`, label its rows, and pass them with `--labels labels.csv`"
         raise InvalidInput(Problem("--recertify", "needs labels, because the guarantee is on accuracy", remedy=remedy))
 
-    labels = read_class_names(labels_path, incumbent.pool)
+    labels = by_possible_id(read_class_names(labels_path, incumbent.pool))
     sample = _client_queries(incumbent, last_export(project) or _current_sample(project))
 
     if unlabeled := [row.query_id for row in sample.rows if row.query_id not in labels]:

@@ -109,6 +109,7 @@ LAZY_KINDS = {
     "deployment": "coe.deploy.services.deployment_record:DeploymentRecord",
     "round": "coe.project.stages.round_files:RoundSettings",
     "rounds": "coe.project.rounds:Rounds",
+    "verdict": "coe.project.verdicts:Verdict",
     "student": "coe.members.students.training:StudentRecord",
 }
 """Further kinds, whose classes are imported only when `read_any` meets such a file."""

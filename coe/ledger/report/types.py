@@ -452,7 +452,7 @@ class ShadowAccuracy(FrozenModel):
     more_queries: Count | None
     """The same for the shadowed queries."""
     queries: Count
-    """The shadowed queries that the ledger has recorded individually."""
+    """The cascade's shadowed queries since `alert_s`, under all its plans."""
     judged: Count
     """The earliest of them, on which `bounds`, `differing` and `labeled_differing` rest."""
     differing: Count
@@ -465,6 +465,10 @@ class ShadowAccuracy(FrozenModel):
     live_labeled: Count
     """The labeled queries that got the cascade's answer, which are not shadowed."""
     live_correct: Count
+    alert_s: float | None = None
+    """When the drift alert last fired. Earlier queries are left out."""
+    labeled_until_s: float | None = None
+    """The time of the latest labeled query or, if none has a label, of the latest query."""
 
 
 class LiveAccuracy(FrozenModel):
@@ -491,7 +495,9 @@ class LiveAccuracy(FrozenModel):
     delta: float
     classes: tuple[LiveClass, ...] = ()
     shadow: ShadowAccuracy | None = None
-    """None outside shadow mode. Otherwise, `says` begins with its verdict."""
+    """None once the cascade is live, unless its time in shadow mode gives a verdict."""
+    has_verdict: bool = False
+    """Whether `says` begins with a verdict on shadow mode, which may be a failure from earlier labels."""
     says: tuple[str, ...] = ()
 
 

@@ -2,16 +2,21 @@
 
 from __future__ import annotations
 
+import math
+from collections import deque
 from collections.abc import Mapping
 from typing import Any
 
 import numpy as np
 import pytest
 
-from coe.ledger.report.findings.late_shadow import ShadowLabels, shadow_sentences
+from coe.ledger.report.findings.alert_history import alert_times_s
+from coe.ledger.report.findings.late_shadow import ShadowTest, shadow_sentences
+from coe.ledger.report.findings.shadowed_queries import ShadowedQueries
 from coe.ledger.report.types import ShadowAccuracy
+from coe.ledger.summing import Tally
 from coe.types import Plan
-from coe.types.records import Answer, Audit
+from coe.types.records import Answer, Audit, Auditing, Record
 from tests.support import report_case as case
 
 DELTA = 0.05
@@ -44,7 +49,46 @@ class Traffic:
         return {audit.query_id: self.truth[audit.query_id] for audit in self.audits[:count]}
 
     def judge(self, labels: Mapping[str, int], **workload: Any) -> ShadowAccuracy:
-        return ShadowLabels(shadow_plan(**workload), self.audits, self.answers, labels, DELTA).accuracy()
+        queries = counted(labels, [*self.answers, *self.audits])
+        return ShadowTest(shadow_plan(**workload), DELTA).accuracy(queries)
+
+
+def counted(labels: Mapping[str, int], *plans: list[Record], one_in: int = 1) -> ShadowedQueries:
+    """Count the records of several plans, of whose answers only some may have a line."""
+    queries = ShadowedQueries(labels)
+    for records in plans:
+        tally = Tally()
+        if one_in > 1:
+            tally.add(records)
+
+        lines = [record for n, record in enumerate(records) if type(record) is not Answer or n % one_in == 0]
+        deque(queries.counted(lines, tally.hours if one_in > 1 else None), maxlen=0)
+    return queries
+
+
+def random_records(start_s: int, queries: int, differing: float, seed: int = 0, threshold: float = 0.1) -> list[Record]:
+    """Return a router's records of one query a second, of which the cascade would answer 70% early."""
+    records: list[Record] = [Auditing(start_s, 1.0, 1.0, DELTA, threshold)]
+    for at_s, draw in enumerate(np.random.default_rng([seed, start_s]).random(queries).tolist(), start_s):
+        records.append(Answer(f"q{at_s}", at_s, at_s, 1, REFERENCE, 1.0, False))
+        if draw < differing:
+            records.append(Audit(f"q{at_s}", 0, CASCADE, REFERENCE, at_s, at_s, "differs"))
+        elif draw < 0.7:
+            records.append(Audit(f"q{at_s}", 0, REFERENCE, REFERENCE, at_s, at_s, "same"))
+    return records
+
+
+def differing_ids(records: list[Record]) -> list[str]:
+    return [record.query_id for record in records if type(record) is Audit and record.outcome == "differs"]
+
+
+def losses(records: list[Record], count: int | None = None) -> dict[str, int]:
+    """Label the earliest differing queries with the reference model's answer."""
+    return dict.fromkeys(differing_ids(records)[:count], REFERENCE)
+
+
+def with_alerts(queries: ShadowedQueries) -> ShadowAccuracy:
+    return ShadowTest(shadow_plan(), DELTA, alert_times_s(queries, (), 1.0)).accuracy(queries)
 
 
 def verdict(shadow: ShadowAccuracy) -> str:
@@ -98,9 +142,10 @@ def test_labels_do_not_excuse_differing_answers_if_the_limit_is_on_those() -> No
     assert traffic.judge(traffic.truth, is_label_free=True).holds is False
 
 
-def test_fallback_answers_and_audits_without_an_answer_are_left_out() -> None:
+def test_fallback_answers_are_left_out() -> None:
     traffic = Traffic(1000, losses=10, gains=0)
-    traffic.answers = traffic.answers[:500] + [answer._replace(status="fallback") for answer in traffic.answers[800:]]
+    traffic.answers = traffic.answers[:500] + [answer._replace(status="fallback") for answer in traffic.answers[500:]]
+    traffic.audits = traffic.audits[:50]
     shadow = traffic.judge(traffic.truth)
 
     assert (shadow.queries, shadow.differing, shadow.cascade_correct) == (500, 50, 450)
@@ -110,6 +155,7 @@ def test_live_queries_get_their_own_accuracy_and_test_queries_count_nowhere() ->
     traffic = Traffic(1000, losses=10, gains=0)
     sides = ["reference"] * 600 + ["cascade"] * 300 + ["test"] * 100
     traffic.answers = [answer._replace(side=side) for answer, side in zip(traffic.answers, sides, strict=True)]
+    traffic.audits = traffic.audits[:60]
     wrong_live = {f"q{n}": NEITHER for n in range(600, 630)}
     shadow = traffic.judge(traffic.truth | wrong_live)
 
@@ -125,3 +171,99 @@ def test_a_cascade_that_differs_less_than_the_limit_needs_only_more_traffic() ->
 
     assert shadow.more_queries is not None
     assert Traffic(300 + round(1.2 * shadow.more_queries), losses=3, gains=0).judge({}).holds is True
+
+
+def test_the_queries_of_two_plans_give_the_verdict_of_one_ledger() -> None:
+    first = random_records(0, 300, 0.08)
+    second = random_records(300, 2700, 0.08)
+    labels = losses(first + second)
+
+    assert with_alerts(counted(losses(first), first)).holds is None
+    assert with_alerts(counted(labels, second, first)) == with_alerts(counted(labels, first + second))
+    assert with_alerts(counted(labels, second, first)).holds is False
+
+
+def test_a_drift_alert_ends_a_verdict_and_later_labels_give_a_new_one() -> None:
+    good = random_records(0, 3000, 0.02)
+    bad = random_records(3000, 1000, 0.3)
+    assert with_alerts(counted(losses(good), good)).holds is True
+
+    stale = with_alerts(counted(losses(good), good, bad))
+    assert stale.holds is None
+    assert 3000 < stale.alert_s < 3300
+    assert stale.queries == 3999 - stale.alert_s
+    assert "more labels to be decided in shadow mode since the drift alert" in verdict(stale)
+
+    assert with_alerts(counted(losses(bad), good, bad)).holds is False
+
+
+def test_an_alert_that_goes_on_after_an_update_does_not_restart_the_test() -> None:
+    first = random_records(0, 1000, 0.3)
+    second = random_records(1000, 1000, 0.3)
+    (fired_s,) = alert_times_s(counted({}, first), (), 1.0)
+
+    # The hourly sums of each plan show the alert at its end.
+    assert alert_times_s(counted({}, first, second), (999.0, 1999.0), 1.0) == [fired_s]
+
+
+def test_an_alert_of_a_live_plan_ends_the_verdict_of_its_shadow() -> None:
+    good = random_records(0, 3000, 0.02)
+    queries = counted(losses(good), good)
+    shadow = ShadowTest(shadow_plan(), DELTA, alert_times_s(queries, [9000.0], 1.0)).accuracy(queries)
+
+    assert shadow.holds is None
+    assert verdict(shadow).startswith("No query has been shadowed since the drift alert")
+
+
+def test_early_labels_do_not_vouch_for_queries_that_differ_more_without_an_alert() -> None:
+    good = random_records(0, 3000, 0.02, threshold=0.9)
+    bad = random_records(3000, 3000, 0.3, threshold=0.9)
+    shadow = with_alerts(counted(losses(good), good, bad))
+
+    assert (shadow.alert_s, shadow.holds) == (None, None)
+
+
+def test_each_restart_widens_the_interval() -> None:
+    records = random_records(10, 1000, 0.05)
+    queries = counted(losses(records), records)
+    tests = [ShadowTest(shadow_plan(), DELTA, *restarts) for restarts in ((), ([0.0],), ([0.0], 3))]
+    widths = [np.ptp(test.accuracy(queries).bounds["excess"]) for test in tests]
+
+    assert widths[0] < widths[1] < widths[2]
+
+
+def test_a_sampled_ledger_gives_nearly_the_bounds_of_a_complete_one() -> None:
+    records = random_records(0, 9000, 0.08)
+    labels = losses(records, 400)
+    complete = with_alerts(counted(labels, records))
+    sampled = with_alerts(counted(labels, records, one_in=101))
+
+    assert (sampled.queries, sampled.labeled_differing, sampled.holds) == (9000, 400, False)
+    assert sampled.bounds["excess"] == pytest.approx(complete.bounds["excess"], abs=0.002)
+
+
+def test_the_queries_of_expired_lines_do_not_count_as_ties() -> None:
+    records = random_records(0, 7200, 0.08)
+    tally = Tally()
+    tally.add(records)
+
+    queries = ShadowedQueries({})
+    kept = [record for record in records if type(record) is Audit and record.done_s >= 3600]
+    deque(queries.counted(kept, tally.hours), maxlen=0)
+    assert queries.kinds_between(-math.inf, math.inf).total() == 3600
+
+
+@pytest.mark.parametrize("runs", [pytest.param(4, marks=pytest.mark.slow), pytest.param(60, marks=pytest.mark.long)])
+@pytest.mark.parametrize("one_in", [1, 101])
+def test_repeated_looks_at_a_cascade_on_its_limit_rarely_give_a_verdict(one_in: int, runs: int) -> None:
+    """Either verdict is wrong here, and the alert restarts the test in most runs."""
+    wrong = 0
+    for seed in range(runs):
+        plans = [random_records(start_s, 400, 0.05, seed, threshold=0.025) for start_s in range(0, 4000, 400)]
+        verdicts = set()
+        for seen in range(1, len(plans) + 1):
+            labels = losses([record for records in plans[:seen] for record in records], 15 * seen)
+            verdicts.add(with_alerts(counted(labels, *plans[:seen], one_in=one_in)).holds)
+        wrong += verdicts != {None}
+
+    assert wrong <= DELTA * runs

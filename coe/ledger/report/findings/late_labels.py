@@ -13,6 +13,7 @@ import math
 from collections import Counter
 from collections.abc import Collection, Iterable, Iterator, Mapping
 from dataclasses import dataclass
+from typing import NamedTuple
 
 from coe.cost import formatting
 from coe.ledger.report.findings.late_recall import LiveClassCounts
@@ -36,16 +37,23 @@ MAX_CLASSES_NAMED = 5
 Interval = tuple[float, float]
 
 
+class EarlierFailure(NamedTuple):
+    """A failed verdict that the current labels neither repeat nor overturn."""
+
+    says: str
+    bounds: Mapping[Claim, Interval]
+
+
 @dataclass
 class _AnswerCounts:
     answers: int = 0
     labeled: int = 0
     correct: int = 0
 
-    def add(self, answer: int, label: int | None) -> None:
-        self.answers += 1
-        self.labeled += label is not None
-        self.correct += answer == label
+    def add(self, answer: int, label: int | None, count: int = 1) -> None:
+        self.answers += count
+        self.labeled += count * (label is not None)
+        self.correct += count * (answer == label)
 
     def accuracy(self, delta: float, dependence: float) -> Interval:
         unlabeled = self.answers - self.labeled
@@ -88,84 +96,106 @@ class _AuditCounts:
         return _share_bounds(known, known + self.unknown, self.total, DELTA / 2, self.max_weight * dependence)
 
 
-def live_accuracy(
-    plan: Plan, records: Iterable[Record], labels: Mapping[str, int], sampled_ids: Collection[str] = ()
-) -> LiveAccuracy:
-    """Join a plan's records with labels.
+class LiveAnswers:
+    """Joins labels with the answers and audits of plans that answer alike.
 
     Args:
-        plan: The served plan.
-        records: Its records, each ledger's in the order in which they were written.
+        plan: The latest of them.
         labels: The true class of some queries, by ID.
         sampled_ids: The IDs of a random sample of the queries.
     """
-    every = _AnswerCounts()
-    sampled = _AnswerCounts()
-    audits = _AuditCounts()
-    answers_by_class: Counter[int] = Counter()
-    labeled_by_class: Counter[int] = Counter()
-    early = degraded = 0
-    audit_share = 1.0
-    matched_ids = set()
 
-    for record in records:
-        if isinstance(record, Auditing):
-            audit_share = record.share
-        elif isinstance(record, Audit):
-            audits.add(record, audit_share, labels.get(record.query_id))
-        elif isinstance(record, Answer) and record.answer != MISSING_VOTE:
-            label = labels.get(record.query_id)
-            every.add(record.answer, label)
-            if record.query_id in sampled_ids:
-                sampled.add(record.answer, label)
+    def __init__(self, plan: Plan, labels: Mapping[str, int], sampled_ids: Collection[str] = ()) -> None:
+        self._plan = plan
+        self._labels = labels
+        self._sampled_ids = sampled_ids
 
-            answers_by_class[record.answer] += 1
-            if label is not None:
-                labeled_by_class[record.answer] += 1
-                matched_ids.add(record.query_id)
-            degraded += record.status != "ok"
-            early += record.status == "ok" and record.tier < len(plan.cascade.tiers) - 1
+        self._sampled = _AnswerCounts()
+        self._audits = _AuditCounts()
+        self._audit_share = 1.0
+        self._audits_follow_answers = True
+        self._answers: Counter[tuple[int, int | None, str, int]] = Counter()
+        """The answers by their class, label, status and tier."""
 
-    # The sample covers only the recent queries, so it is used only if it has the larger share of labels.
-    is_sample_better = sampled.labeled * every.answers > every.labeled * sampled.answers
-    basis = sampled if is_sample_better else every
-    low, high = basis.accuracy(DELTA, audit_dependence(plan.cascade, basis.answers / max(1, every.answers)))
+    def counted(self, records: Iterable[Record]) -> Iterator[Record]:
+        """Count and pass on one plan's records, each ledger's in the order in which they were written."""
+        for record in records:
+            if type(record) is Answer and record.answer != MISSING_VOTE and record.side != "test":
+                label = self._labels.get(record.query_id)
+                self._answers[record.answer, label, record.status, record.tier] += 1
+                if record.query_id in self._sampled_ids:
+                    self._sampled.add(record.answer, label)
 
-    loss = gross_loss = None
-    if every.answers and audits.total and _audits_call_reference(plan):
-        dependence = audit_dependence(plan.cascade, audit_share)
+            elif type(record) is Audit and self._plan.cascade.shadow_of is None:
+                self._audits.add(record, self._audit_share, self._labels.get(record.query_id))
+
+            elif type(record) is Auditing:
+                self._audit_share = record.share
+                self._audits_follow_answers &= self._plan.cascade.borderline is None or record.follows_peaks
+            yield record
+
+    def accuracy(self) -> LiveAccuracy:
+        """Return the bounds from the records so far."""
+        every = _AnswerCounts()
+        answers_by_class: Counter[int] = Counter()
+        labeled_by_class: Counter[int] = Counter()
+        for (answer, label, _, _), count in self._answers.items():
+            every.add(answer, label, count)
+            answers_by_class[answer] += count
+            labeled_by_class[answer] += count * (label is not None)
+
+        # The sample covers only the recent queries, so it is used only if it has the larger share of labels.
+        is_sample_better = self._sampled.labeled * every.answers > every.labeled * self._sampled.answers
+        basis = self._sampled if is_sample_better else every
+        low, high = basis.accuracy(DELTA, audit_dependence(self._plan.cascade, basis.answers / max(1, every.answers)))
+        loss, gross_loss = self._losses()
+
+        return LiveAccuracy(
+            answers=every.answers,
+            labeled=every.labeled,
+            correct=every.correct,
+            unmatched_labels=0,
+            labeled_by_answer={
+                self._plan.pool.classes[index]: (labeled_by_class[index], count)
+                for index, count in answers_by_class.most_common()
+            },
+            sampled=basis.answers if is_sample_better else None,
+            low=low,
+            high=high,
+            differing=self._audits.differing,
+            labeled_differing=self._audits.labeled,
+            loss=loss,
+            gross_loss=gross_loss,
+            delta=DELTA,
+        )
+
+    def _losses(self) -> tuple[Interval, Interval] | tuple[None, None]:
+        """Return bounds on the loss with and without the gains, if the audits give them."""
+        audits = self._audits
+        answers = self._answers.total()
+        if not (answers and audits.total and self._audits_follow_answers and _audits_call_reference(self._plan)):
+            return None, None
+
+        last_tier = len(self._plan.cascade.tiers) - 1
+        early = degraded = 0
+        for (_, _, status, tier), count in self._answers.items():
+            degraded += count * (status != "ok")
+            early += count * (status == "ok" and tier < last_tier)
+
+        dependence = audit_dependence(self._plan.cascade, self._audit_share)
         losses = audits.rate(audits.losses, dependence)
         gains = audits.rate(audits.gains, dependence)
 
-        early_share = early / every.answers
-        unknown = degraded / every.answers
+        early_share = early / answers
+        unknown = degraded / answers
         loss = early_share * (losses[0] - gains[1]) - unknown, early_share * (losses[1] - gains[0]) + unknown
-        gross_loss = early_share * losses[0], early_share * losses[1] + unknown
-
-    return LiveAccuracy(
-        answers=every.answers,
-        labeled=every.labeled,
-        correct=every.correct,
-        unmatched_labels=len(labels) - len(matched_ids),
-        labeled_by_answer={
-            plan.pool.classes[index]: (labeled_by_class[index], count)
-            for index, count in answers_by_class.most_common()
-        },
-        sampled=basis.answers if is_sample_better else None,
-        low=low,
-        high=high,
-        differing=audits.differing,
-        labeled_differing=audits.labeled,
-        loss=loss,
-        gross_loss=gross_loss,
-        delta=DELTA,
-    )
+        return loss, (early_share * losses[0], early_share * losses[1] + unknown)
 
 
 def _audits_call_reference(plan: Plan) -> bool:
-    """Return whether audits compare the clients' answers with those of the reference model."""
+    """Return whether audits compare answers with those of the reference model."""
     last_tier = plan.cascade.tiers[-1]
-    return last_tier.members == (plan.workload.reference,) and not last_tier.carry and plan.cascade.shadow_of is None
+    return last_tier.members == (plan.workload.reference,) and not last_tier.carry
 
 
 def _share_bounds(least: float, most: float, total: float, delta: float, scale: float) -> Interval:
@@ -181,18 +211,34 @@ def _share_bounds(least: float, most: float, total: float, delta: float, scale: 
 
 
 def with_live_accuracy(
-    report: Report, plan: Plan, accuracy: LiveAccuracy, by_class: LiveClassCounts | None = None
+    report: Report, plan: Plan, accuracy: LiveAccuracy, by_class: LiveClassCounts, failure: EarlierFailure | None
 ) -> Report:
     """Return a report with the labels' results, also in its list of objectives."""
-    by_class = by_class or LiveClassCounts({})
-    of_shadow = () if accuracy.shadow is None else shadow_sentences(accuracy.shadow, plan, accuracy.delta)
-    says = (*of_shadow, *by_class.sentences(), *_sentences(accuracy, plan.workload.reference))
-    accuracy = accuracy.model_copy(update={"classes": by_class.classes(), "says": says})
-    promises = tuple(_judged(promise, plan, accuracy) for promise in report.promises)
+    says = [] if failure is None else [failure.says]
+    if accuracy.shadow is not None:
+        says += shadow_sentences(accuracy.shadow, plan, accuracy.delta)
+    says += [*by_class.sentences(), *_sentences(accuracy, plan)]
+
+    shadow = failure or accuracy.shadow
+    fields = {"classes": by_class.classes(), "has_verdict": shadow is not None, "says": tuple(says)}
+    accuracy = accuracy.model_copy(update=fields)
+
+    shadow_bounds = {} if shadow is None else shadow.bounds
+    is_drifting = report.audits is not None and report.audits.drift_since_s is not None
+    promises = tuple(
+        _judged(promise, plan, accuracy, shadow_bounds, is_drifting=is_drifting) for promise in report.promises
+    )
     return report.model_copy(update={"live_accuracy": accuracy, "promises": promises})
 
 
-def _judged(promise: PromiseResult, plan: Plan, accuracy: LiveAccuracy) -> PromiseResult:
+def _judged(
+    promise: PromiseResult,
+    plan: Plan,
+    accuracy: LiveAccuracy,
+    shadow_bounds: Mapping[Claim, Interval],
+    *,
+    is_drifting: bool,
+) -> PromiseResult:
     """Return an objective with what the labels show, if they concern it."""
     certificate = plan.cascade.certificate
     claim: Claim
@@ -205,22 +251,31 @@ def _judged(promise: PromiseResult, plan: Plan, accuracy: LiveAccuracy) -> Promi
     else:
         return promise
 
+    results = []
     errors = (1 - accuracy.high, 1 - accuracy.low)
-    bounds = {"excess": accuracy.loss, "loss": accuracy.gross_loss, "error": errors}.get(claim)
-    if accuracy.shadow is not None:
-        bounds = accuracy.shadow.bounds[claim]
-    if bounds is None:
+    live_bounds = {"excess": accuracy.loss, "loss": accuracy.gross_loss, "error": errors}.get(claim)
+    if live_bounds is not None and plan.cascade.shadow_of is None:
+        kept = is_within(live_bounds, limit)
+        if kept and is_drifting:
+            results.append((None, f"{observed_text(live_bounds, claim)}, but that includes the time before the alert"))
+        else:
+            results.append((kept, observed_text(live_bounds, claim)))
+    if claim in shadow_bounds:
+        results.append(
+            (is_within(shadow_bounds[claim], limit), f"{observed_text(shadow_bounds[claim], claim)} in shadow mode")
+        )
+    if not results:
         return promise.model_copy(update={"observed": f"no audits by {plan.workload.reference}"})
 
-    observed = observed_text(bounds, claim) + ("" if accuracy.shadow is None else " in shadow mode")
-    kept = is_within(bounds, limit)
+    kept, observed = min(results, key=lambda result: (False, True, None).index(result[0]))
     if kept and promise.name == "certificate" and certificate is not None and certificate.classes:
         observed += "; single classes are not judged"
         kept = None
     return promise.model_copy(update={"observed": observed, "kept": kept})
 
 
-def _sentences(accuracy: LiveAccuracy, reference: str) -> Iterator[str]:
+def _sentences(accuracy: LiveAccuracy, plan: Plan) -> Iterator[str]:
+    reference = plan.workload.reference
     missing = accuracy.answers - accuracy.labeled
     shares = [
         f"{name} {formatting.percent(labeled / answers)}"
@@ -231,9 +286,9 @@ def _sentences(accuracy: LiveAccuracy, reference: str) -> Iterator[str]:
         f"Labeled, by answer: {', '.join(shares)}."
     )
     if accuracy.unmatched_labels:
-        yield f"{accuracy.unmatched_labels:,} labels match no recorded answer of this plan."
+        yield f"{accuracy.unmatched_labels:,} labels match no recorded answer."
 
-    if accuracy.shadow is not None:
+    if plan.cascade.shadow_of is not None:
         yield "Recall and precision are those of the answers that clients got."
         return
 

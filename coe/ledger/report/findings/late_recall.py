@@ -15,7 +15,7 @@ from coe.cost import formatting
 from coe.ledger.report.types import LiveClass
 from coe.types import MISSING_VOTE, Pool
 from coe.types.label_sets import OTHER_SET, label_sets
-from coe.types.records import Answer, Record
+from coe.types.records import Answer, Audit, Record
 
 MAX_CLASSES = 8
 """The classes that the text lists. The JSON report has all of them."""
@@ -39,7 +39,7 @@ class LiveClassCounts:
         names: The name of the true class or set of some queries, by ID.
 
     Attributes:
-        matched_ids: The labeled queries that have an answer.
+        matched_ids: The labeled queries that have an answer or an audit.
         plans: The plans that have answers.
         unreadable_plans: The plans whose answers the caller has left out.
     """
@@ -62,7 +62,9 @@ class LiveClassCounts:
         pairs: Counter[tuple[str | None, str | None]] = Counter()
 
         for record in records:
-            if not isinstance(record, Answer) or record.answer == MISSING_VOTE:
+            if type(record) is Audit and record.query_id in self._names:
+                self.matched_ids.add(record.query_id)
+            if type(record) is not Answer or record.answer == MISSING_VOTE:
                 continue
 
             truth = self._names.get(record.query_id)
@@ -124,9 +126,7 @@ class LiveClassCounts:
         if len(classes) > MAX_CLASSES:
             notes.append(f"The other {len(classes) - MAX_CLASSES:,} have no lower recall; --json lists them.")
         if self.plans > 1:
-            notes.append(
-                f"Recall and precision cover all {self.plans} plans in the ledger, and the rest only the latest."
-            )
+            notes.append(f"Recall and precision cover all {self.plans} plans, and the rest only the latest cascade.")
         if self.unreadable_plans:
             notes.append(
                 f"Earlier plans that are left out, because their files cannot be read: {self.unreadable_plans}."

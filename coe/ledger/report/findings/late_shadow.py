@@ -1,44 +1,35 @@
 """The verdict of late labels on a cascade in shadow mode.
 
-A shadowed query has two answers: the reference model's in its `Answer`, and the cascade's in its `Audit`. Without an
-audit that differs, they are equal, and the query is a tie whatever its label. So only the differing queries need one.
-
 The bounds are a confidence sequence (`coe.cascade.paired_sequence`). They hold for the queries up to any moment, so the
 traffic after the latest labeled query can be left out, and a team can label from the start until it has a verdict.
+
+The sequence runs through all plans of the cascade. It restarts only when the drift alert fires, or when its earliest
+lines expire, and neither depends on later queries. After k restarts, its error probability is
+
+    2 delta / ((k + 1) (k + 2)),
+
+which adds up to 2 delta. Only one of the two bounds can cause a wrong verdict, so the probability of ever getting one
+is at most delta.
 """
 
 from __future__ import annotations
 
 import math
-from array import array
-from collections import Counter, defaultdict
-from collections.abc import Iterable, Iterator, Mapping
+from collections import Counter
+from collections.abc import Iterator, Sequence
 from dataclasses import dataclass
-from typing import NamedTuple
-
-import numpy as np
 
 from coe.cascade.paired_sequence import PairedOutcomes
 from coe.cost import formatting
 from coe.errors import Command
+from coe.ledger.report.findings.shadowed_queries import QueryKind, ShadowedQueries
 from coe.ledger.report.types import ShadowAccuracy
 from coe.router.audits import audit_dependence
-from coe.types import MISSING_VOTE, Claim, Plan
-from coe.types.decisions import UNCOMPARED_SIDES
-from coe.types.records import Answer, Audit, Record
+from coe.types import Claim, Plan
 from coe.utils.bisection import bisect
 
 MAX_FORECAST_QUERIES = 10**8
 """A limit that more queries could not decide is too close to call."""
-
-
-class _Kind(NamedTuple):
-    """What a shadowed query and its label show. Without a label, neither answer is known to be correct."""
-
-    differs: bool
-    is_labeled: bool = False
-    is_cascade_correct: bool = False
-    is_reference_correct: bool = False
 
 
 @dataclass(frozen=True)
@@ -54,65 +45,36 @@ class _Risk:
     labeled: int
 
 
-class ShadowLabels:
-    """Joins the two answers to each shadowed query with its label.
+class ShadowTest:
+    """Tests a cascade's limit on its shadowed queries since the last drift alert.
 
     Args:
-        plan: A plan in shadow mode.
-        differing: Its audits that differ.
-        records: Its records. If the ledger has only a sample of the answers, only those count.
-        labels: The true class of some queries, by ID.
-        delta: The probability that an interval ever misses its true value.
+        plan: The cascade's latest plan, which has the limit.
+        delta: The probability of ever getting a wrong verdict.
+        alerts_s: The times at which the drift alert has fired, in order.
+        expired_files: The number of the ledgers' files whose lines are gone.
     """
 
-    def __init__(
-        self, plan: Plan, differing: Iterable[Audit], records: Iterable[Record], labels: Mapping[str, int], delta: float
-    ) -> None:
-        self._claim, self._limit = _limit_of(plan)
-        self._delta = delta
+    def __init__(self, plan: Plan, delta: float, alerts_s: Sequence[float] = (), expired_files: int = 0) -> None:
+        restarts = len(alerts_s) + expired_files
+        self._claim, self._limit = limit_of(plan)
+        self._delta = 2 * delta / ((restarts + 1) * (restarts + 2))
         self._dependence = audit_dependence(plan.cascade, 1.0)
+        self._alert_s = alerts_s[-1] if alerts_s else None
 
-        self._labeled: Counter[_Kind] = Counter()
-        self._unlabeled_s = {differs: array("d") for differs in (False, True)}
-        self._latest_label_s = -math.inf
-        self._live_labeled = 0
-        self._live_correct = 0
-
-        # Clients may reuse an ID, and each of its audits belongs to one answer.
-        cascade_answers: defaultdict[str, list[int]] = defaultdict(list)
-        for audit in differing:
-            cascade_answers[audit.query_id].append(audit.answer)
-
-        for record in records:
-            if isinstance(record, Answer) and record.answer != MISSING_VOTE:
-                self._add(record, cascade_answers.get(record.query_id, []), labels.get(record.query_id))
-
-    def _add(self, answer: Answer, cascade_answers: list[int], label: int | None) -> None:
-        if answer.side == "cascade":
-            self._live_labeled += label is not None
-            self._live_correct += answer.answer == label
-            return
-
-        # Test queries and fallback answers are never compared.
-        if answer.side in UNCOMPARED_SIDES or answer.status != "ok":
-            return
-
-        differs = bool(cascade_answers)
-        cascade_answer = cascade_answers.pop() if differs else answer.answer
-        if label is None:
-            self._unlabeled_s[differs].append(answer.done_s)
-        else:
-            self._labeled[_Kind(differs, True, cascade_answer == label, answer.answer == label)] += 1
-            self._latest_label_s = max(self._latest_label_s, answer.done_s)
-
-    def accuracy(self) -> ShadowAccuracy:
-        """Return the verdict on all shadowed queries or, if they give none, on those up to the latest labeled one."""
+    def accuracy(self, queries: ShadowedQueries) -> ShadowAccuracy:
+        """Return the verdict on all those queries or, if they give none, on those up to the latest labeled one."""
         claim = self._claim
-        every = self._kinds_until(math.inf)
-        earlier = self._kinds_until(self._latest_label_s)
+        start_s = -math.inf if self._alert_s is None else self._alert_s
+        every = queries.kinds_between(start_s, math.inf)
+        earlier = queries.kinds_between(start_s, queries.latest_label_s)
 
         holds = self._holds(_risk(every, claim).outcomes)
         held_earlier = self._holds(_risk(earlier, claim).outcomes)
+
+        # An alert that is firing already cannot fire again when the traffic gets still worse.
+        if held_earlier and self._differs_more(every - earlier, earlier):
+            held_earlier = None
 
         judged = every
         if holds is None and held_earlier is not None:
@@ -122,6 +84,9 @@ class ShadowLabels:
         more_labels = more_queries = None
         if holds is None and self._limit is not None:
             more_labels, more_queries = self._forecast(_risk(every, claim), earlier.total())
+
+        labeled = Counter({kind: count for kind, count in every.items() if kind.is_labeled})
+        labeled_until_s = queries.latest_label_s if labeled else queries.latest_s
 
         claims: tuple[Claim, ...] = ("excess", "loss", "error", "disagreement")
         return ShadowAccuracy(
@@ -134,20 +99,20 @@ class ShadowLabels:
             judged=judged.total(),
             differing=sum(count for kind, count in judged.items() if kind.differs),
             labeled_differing=_risk(judged, "excess").labeled,
-            labeled=self._labeled.total(),
-            cascade_correct=sum(count for kind, count in self._labeled.items() if kind.is_cascade_correct),
-            reference_correct=sum(count for kind, count in self._labeled.items() if kind.is_reference_correct),
+            labeled=labeled.total(),
+            cascade_correct=sum(count for kind, count in labeled.items() if kind.is_cascade_correct),
+            reference_correct=sum(count for kind, count in labeled.items() if kind.is_reference_correct),
             bounds={name: self._bounds(_risk(judged, name).outcomes, name) for name in claims},
-            live_labeled=self._live_labeled,
-            live_correct=self._live_correct,
+            live_labeled=queries.live_labeled,
+            live_correct=queries.live_correct,
+            alert_s=self._alert_s,
+            labeled_until_s=labeled_until_s if every else None,
         )
 
-    def _kinds_until(self, end_s: float) -> Counter[_Kind]:
-        unlabeled = {
-            _Kind(differs): int(np.count_nonzero(np.asarray(times_s) <= end_s))
-            for differs, times_s in self._unlabeled_s.items()
-        }
-        return self._labeled + Counter(unlabeled)
+    def _differs_more(self, later: Counter[QueryKind], earlier: Counter[QueryKind]) -> bool:
+        later_low, _ = self._bounds(_risk(later, "disagreement").outcomes, "disagreement")
+        _, earlier_high = self._bounds(_risk(earlier, "disagreement").outcomes, "disagreement")
+        return later_low > earlier_high
 
     def _bounds(self, outcomes: PairedOutcomes, claim: Claim) -> tuple[float, float]:
         low, high = outcomes.interval(self._delta, self._dependence)
@@ -199,7 +164,7 @@ def is_within(bounds: tuple[float, float], limit: float) -> bool | None:
     return True if bounds[1] <= limit else None
 
 
-def _limit_of(plan: Plan) -> tuple[Claim, float | None]:
+def limit_of(plan: Plan) -> tuple[Claim, float | None]:
     """Return the project's accuracy target or, without one, the certificate's claim."""
     workload = plan.workload
     if workload.limits_loss:
@@ -209,7 +174,7 @@ def _limit_of(plan: Plan) -> tuple[Claim, float | None]:
     return ("excess", None) if certificate is None else (certificate.claim, certificate.epsilon)
 
 
-def _risk(kinds: Counter[_Kind], claim: Claim) -> _Risk:
+def _risk(kinds: Counter[QueryKind], claim: Claim) -> _Risk:
     losses = gains = labeled = unknown = 0
     for kind, count in kinds.items():
         if not kind.differs and claim != "error":
@@ -254,6 +219,8 @@ def shadow_sentences(shadow: ShadowAccuracy, plan: Plan, delta: float) -> Iterat
         yield f"On {shadow.live_labeled:,} labeled live queries, the cascade's accuracy is {live_accuracy}."
 
     queries = f"{'all' if shadow.judged == shadow.queries else 'the first'} {shadow.judged:,} shadowed queries"
+    if shadow.alert_s is not None:
+        queries += f" since the drift alert of {formatting.moment(shadow.alert_s)}"
     yield (
         f"Compared with {reference}: {difference_text(shadow.bounds['excess'])}, on {queries}. Of the "
         f"{shadow.differing:,} that differ, {shadow.labeled_differing:,} have a label. The interval has "
@@ -265,19 +232,29 @@ def shadow_sentences(shadow: ShadowAccuracy, plan: Plan, delta: float) -> Iterat
         yield "The verdict does not cover the limits on single classes."
 
 
-def _verdict(shadow: ShadowAccuracy, reference: str) -> str:
+def figures_text(shadow: ShadowAccuracy, reference: str) -> str:
+    """Return the bounds and the limit in words, to follow a verdict."""
+    assert shadow.limit is not None
     observed = observed_text(shadow.bounds[shadow.claim], shadow.claim)
+    target = _limit_text(shadow.claim, shadow.limit, reference)
+    since = "" if shadow.alert_s is None else " since the drift alert"
+    return f"in shadow mode{since} (observed: {observed}; target: {target})"
+
+
+def _verdict(shadow: ShadowAccuracy, reference: str) -> str:
     if shadow.limit is None:
+        observed = observed_text(shadow.bounds[shadow.claim], shadow.claim)
         return f"The plan has no accuracy limit to judge. In shadow mode, the cascade has {observed}."
 
-    target = _limit_text(shadow.claim, shadow.limit, reference)
-    figures = f"in shadow mode (observed: {observed}; target: {target})"
+    figures = figures_text(shadow, reference)
     if shadow.holds is not None:
         return f"The limit is shown to {'hold' if shadow.holds else 'FAIL'} {figures}."
 
+    if not shadow.queries:
+        since = "" if shadow.alert_s is None else " since the drift alert"
+        return f"No query has been shadowed{since}, so labels cannot decide the limit."
     if shadow.more_labels is None:
-        reason = "The cascade is too close to the limit" if shadow.queries else "No query has been shadowed"
-        return f"{reason}, so labels cannot decide it {figures}."
+        return f"The cascade is too close to the limit, so labels cannot decide it {figures}."
 
     more_queries = f"about {_rounded(shadow.more_queries or 1)} more shadowed queries"
     if not shadow.more_labels:

@@ -47,7 +47,7 @@ def _summary_paragraphs(report: Report) -> list[list[str]]:
 def _shadow_verdict(report: Report) -> tuple[str, ...]:
     """Return the sentence in which labels judge a cascade in shadow mode, if there is one."""
     accuracy = report.live_accuracy
-    return () if accuracy is None or accuracy.shadow is None else accuracy.says[:1]
+    return () if accuracy is None or not accuracy.has_verdict else accuracy.says[:1]
 
 
 def _period(report: Report) -> str:
