@@ -44,7 +44,8 @@ if TYPE_CHECKING:
     from coe.io.data.dataset import DataSet, read_data
     from coe.io.storage.files import read_any as read
     from coe.io.storage.files import write
-    from coe.members.predict import predict, predictions
+    from coe.members.checked_predictions import predict
+    from coe.members.predict import predictions
     from coe.members.profiling.estimate import estimated_profiles
     from coe.placement.api import plan
     from coe.placement.simulator.simulation import simulate
@@ -80,7 +81,7 @@ _HOME = {
     "monthly": "coe.cost.money",
     "open": "coe.api:open_project",
     "plan": "coe.placement.api",
-    "predict": "coe.members.predict",
+    "predict": "coe.members.checked_predictions",
     "predictions": "coe.members.predict",
     "read": "coe.io.storage.files:read_any",
     "read_data": "coe.io.data.dataset",

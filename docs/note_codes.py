@@ -14,7 +14,6 @@ NOTE_CODES: dict[NoteCode, str] = {
     "conflicting_labels": "Duplicate rows have different labels.",
     "balanced_classes": "The data may have been rebalanced.",
     "prevalence_without_labels": "With `differs`, `prevalence` ignores the labels.",
-    "assumed_label_order": "The order of a multi-label model's outputs is assumed.",
     "ignored_labels": "No model has some of the data's labels.",
     "long_texts_rejected": "Rows above the token limit are left out.",
     "long_texts_truncated": "Rows above the token limit are truncated.",

@@ -9,7 +9,8 @@ import numpy as np
 
 from coe.io.data.labels import spelled
 from coe.members.base import RUNNERS, Batch, Runner, make_runner
-from coe.members.hub.source import Source
+from coe.members.hub.classes import config_labels
+from coe.members.hub.source import CONFIG, Source
 from coe.members.scores import UnexpectedScore
 from coe.members.threshold import POSITIVE
 from coe.types import Member, Pool
@@ -53,6 +54,24 @@ def own_classes(member: Member, pool: Pool, base_dir: Path, items: Batch) -> tup
         raise
     except Exception:  # it may need the right classes
         return ()
+
+
+def own_labels(member: Member, folder: Path) -> tuple[str, ...]:
+    """Return the labels that a multi-label model's entry or its config names."""
+    given = member.options.get("classes")
+    if isinstance(given, list | tuple | dict) and member.traits.has_classes_option:
+        return tuple(map(spelled, given))
+    if not member.traits.loads_hub_model or {"head", "hypothesis"} & member.options.keys():
+        return ()
+
+    source = Source(member, folder)
+    source.check_pinned()
+    return config_labels(source.settings(CONFIG))
+
+
+def names_its_labels(member: Member, folder: Path) -> bool:
+    """Return whether a multi-label model's entry or config says which output is which label."""
+    return "hypothesis" in member.options or bool(own_labels(member, folder))
 
 
 def _sides_of_threshold(member: Member) -> tuple[str, str]:

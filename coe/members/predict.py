@@ -15,12 +15,13 @@ from coe.io.data.dataset import DataSet, content_hashes, count_duplicates, drawn
 from coe.io.data.groups import group_names
 from coe.io.data.integers import as_integers, integer_rule
 from coe.io.data.labels import certain, spelled
-from coe.io.data.records import as_frame, column_name
 from coe.io.data.rounding import refuse_joined
 from coe.members.base import BatchReply, Checked, make_runner
-from coe.members.checks.class_order import refuse_other_order
+from coe.members.checks.columns import load_for_rows
+from coe.members.checks.records import Records
 from coe.members.checks.unusable_values import blaming_cells
 from coe.members.code import fingerprint
+from coe.members.reading import Reading
 from coe.types import ABSTAINED, MISSING_VOTE, IntArray, Member, Pool, Probabilities
 from coe.types.tables import PredictionTable, Sample
 
@@ -48,50 +49,25 @@ class OutputStore:
     def add(self, x: NDArray[Any], answers: IntArray, probs: Probabilities) -> None:
         """Receive the outputs for some rows."""
 
-    def add_reading(self, reading: str) -> None:
-        """Receive `Runner.assumed_reading` after the model has run."""
-
     def finish(self) -> None:
         """Store what is left, at the end of a run or after an error."""
 
 
-def predict(
+def run_pool(
     pool: Pool,
-    folder: str | Path,
+    folder: Path,
     data: DataSet,
     progress: Callable[[int, int], None] | None = None,
     keep: Callable[[PredictionTable], None] | None = None,
     *,
     known: PredictionTable | None = None,
     store_for: Callable[[Member], OutputStore] | None = None,
+    records: Records,
 ) -> PredictionTable:
-    """Run every model of a pool on every item of a data set.
+    """Return the outputs that `check_models` needs, and give `records` the reading of each model that has run.
 
-    Duplicate items are used once, unless the data is a ``"traffic"`` sample.
-
-    Args:
-        pool: The models to run.
-        folder: The folder that contains the models' files and code.
-        data: The items. Unlabeled rows get the label 0 in the result.
-        progress: A callback that receives the number of answers so far and their total.
-        keep: A callback that receives each model's predictions as soon as they are complete.
-        known: Existing probabilities of some models for some items. These are reused instead of computed again.
-        store_for: Returns the store that receives a model's outputs batch by batch, and supplies earlier ones.
-
-    Returns:
-        A `PredictionTable`. It has probabilities if any model returns them, and token counts if any model reports them.
-
-    Raises:
-        InvalidInput: If the data does not match the pool, or if a model cannot be loaded, fails, does not return
-            probabilities, or has its classes in a different order.
-
-    Examples:
-        >>> project = coe.open(".")
-        >>> predictions = coe.predict(project.pool, project.folder, project.data)
-        >>> predictions.members
-        ('first', 'second', 'third', 'large')
+    The other arguments are those of `coe.predict`.
     """
-    folder = Path(folder)
     _check_fit(pool, data)
     data = data.in_classes(pool.classes).distinct()
     n, m, c = len(data), len(pool.members), len(pool.classes)
@@ -146,13 +122,9 @@ def predict(
         finally:
             store.finish()
         if len(left):
-            store.add_reading(runner.inner.assumed_reading())
+            records.save_reading(member, Reading.of(runner.inner))
 
-        own = answers[:, column]
-        if (labelled := data.y >= 0).any():
-            order, is_by_name = runner.inner.in_order, runner.inner.is_by_name
-            refuse_other_order(member, order, own[labelled], data.y[labelled], pool.classes, is_by_name)
-        probs[own == MISSING_VOTE, column] = 0.0
+        probs[answers[:, column] == MISSING_VOTE, column] = 0.0
         if keep is not None:
             keep(table(slice(column, column + 1)))
     return table(slice(None))
@@ -338,26 +310,7 @@ def _other_columns(pool: Pool, data: DataSet) -> Iterator[Problem]:
 
 def _outputs(member: Member, runner: Checked, data: DataSet) -> Iterator[tuple[slice, BatchReply]]:
     """The `replies` of a member, which is loaded, checked against the columns, and closed."""
-    with blaming_cells(data, member.name):
-        runner.load()
-    if len(data) and data.columns and runner.takes_numbers:
-        cells = as_frame(data.x, [c for c in data.columns if c.name in runner.columns] or data.columns)
-        refuse_joined(model_location(member.name), {name: cells[name].to_numpy(np.float64) for name in cells})
-    elif len(data) and runner.takes_numbers and data.x.dtype.kind in "iu":
-        refuse_joined(model_location(member.name), {"x": data.x})
-    is_ordered = (
-        len(runner.inner.features) == len(data.features) and not data.columns
-    )  # cells of records are found by name
-    pairs = zip(data.features, runner.inner.features, strict=True) if is_ordered else ()
-    other = [ours for ours, theirs in pairs if column_name(ours) != column_name(theirs)]
-    if other:
-        rule, remedy = (
-            "was trained on different columns, or on a different column order",
-            ", ".join(runner.inner.features),
-        )
-        raise InvalidInput(
-            Problem(model_location(member.name), rule, ", ".join(other[:8]), f"use these names in this order: {remedy}")
-        )
+    load_for_rows(runner, data)
     try:
         with blaming_cells(data, member.name):
             yield from replies(member, runner, data)

@@ -25,7 +25,6 @@ WarningCode = Literal[
     "conflicting_labels",
     "balanced_classes",
     "prevalence_without_labels",
-    "assumed_label_order",
     "ignored_labels",
     "long_texts_rejected",
     "long_texts_truncated",

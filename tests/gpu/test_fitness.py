@@ -9,9 +9,10 @@ import pytest
 import torch
 from onnxruntime.quantization import quantize_dynamic
 
+import coe
 from coe.errors import InvalidInput
+from coe.io.data.dataset import DataSet
 from coe.members.base import Runner
-from coe.members.checks.batch_effects import check_batch_effects
 from coe.members.devices.assignment import CPU
 from coe.members.devices.fitness import RUNS, graph_fitness
 from coe.members.profiling.estimate import gpu_fitness
@@ -134,10 +135,15 @@ def test_an_unfit_model_gets_a_gpu_only_by_its_placement(tmp_path, is_pinned):
 
 
 def test_a_network_that_mixes_the_rows_of_a_batch_is_refused(tmp_path):
-    check_batch_effects(*model_of("gru", tmp_path), X)
+    items = np.arange(len(X)).astype(str)
+    rows = DataSet(X, np.full(len(X), -1), items, np.full(len(X), "test"))
 
+    _, pool, folder = model_of("gru", tmp_path)
+    coe.predict(pool, folder, rows)
+
+    _, pool, folder = model_of("time first", tmp_path)
     with pytest.raises(InvalidInput, match="must answer a row alike in every batch"):
-        check_batch_effects(*model_of("time first", tmp_path), X)
+        coe.predict(pool, folder, rows)
 
 
 def test_a_custom_runner_still_reports_a_tensor_through_left_on_cpu():

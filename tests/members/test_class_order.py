@@ -14,6 +14,7 @@ import coe
 from coe.errors import InvalidInput
 from coe.io.data.dataset import DataSet
 from coe.members.checks.class_order import refuse_other_order
+from coe.members.reading import Reading
 from coe.members.shorthand import member_from
 from coe.members.students.logistic import logistic_regression
 from coe.types import Member, Pool
@@ -73,7 +74,7 @@ def test_an_order_is_doubted_only_where_another_is_plainly_right() -> None:
     rare = (RNG.random(3000) < 0.01).astype(np.int64)
 
     def ask(answers: np.ndarray, labels: np.ndarray = labels, own: tuple[str, ...] = SORTED) -> None:
-        refuse_other_order(member, own, answers, labels, SORTED)
+        refuse_other_order(member, Reading(own), answers, labels, SORTED)
 
     ask(RNG.integers(0, 3, 3000))  # knows nothing
     ask(np.ones(3000, dtype=np.int64), rare)  # always gives the rare class

@@ -11,12 +11,12 @@ from typing import Any
 import numpy as np
 import pytest
 
+from coe import predict
 from coe.errors import InvalidInput
 from coe.io.data.dataset import DataSet, read_data
 from coe.io.storage.files import read_predictions, write_predictions
 from coe.members.base import make_runner
 from coe.members.code import fingerprint
-from coe.members.predict import predict
 from coe.serving.http.predict_api import parsed_items
 from coe.types import Member, Pool
 

@@ -8,11 +8,12 @@ import numpy as np
 import pytest
 
 import coe
+from coe import predict
 from coe.errors import InvalidInput
 from coe.io.data.dataset import DataSet
 from coe.io.storage import files
-from coe.members.predict import predict
-from coe.project.stages import predictions, row_outputs
+from coe.members.checks import batch_effects
+from coe.project.stages import row_outputs
 from coe.types import Member, Pool
 from tests.support.starter_case import write_quick_starter
 
@@ -48,7 +49,7 @@ def test_predictions_of_finished_models_survive_an_interruption(
     tmp_path: Path, monkeypatch: pytest.MonkeyPatch
 ) -> None:
     monkeypatch.setattr(row_outputs, "SLOW_RUN_S", 0.0)
-    monkeypatch.setattr(predictions, "check_batch_effects", lambda *_: None)  # it calls the models too
+    monkeypatch.setattr(batch_effects, "refuse_batch_effects", lambda *_: None)  # it calls the models too
     (tmp_path / "slow.py").write_text(MODELS)
     rows = "".join(f"{n / 600},{'high' if n > 300 else 'low'}\n" for n in range(600))
     (tmp_path / "rows.csv").write_text(f"x,label\n{rows}")

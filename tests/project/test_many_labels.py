@@ -68,7 +68,8 @@ def project(folder, guarantee, more="", count=1000):
     (folder / "coe.yaml").write_text(
         'models: {small: "tag_models:small", other: "tag_models:other", large: "tag_models:large"}\n'
         "timings: {small: {core: {1: 1 ms}}, other: {core: {1: 1 ms}}, large: {core: {1: 100 ms}}}\n"
-        "data: {file: rows.csv, sample: traffic}\nmulti_label: true\nmachines: [aws/c7i.large]\n"
+        f"data: {{file: rows.csv, sample: traffic, classes: {list(LABELS)}}}\n"
+        "multi_label: true\nmachines: [aws/c7i.large]\n"
         f"promise: {{{guarantee}, each_class: null, p99: 5 s, load: 100/s}}\n{more}"
     )
     return coe.open(folder)

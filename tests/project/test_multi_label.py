@@ -34,8 +34,8 @@ Y = (X[:, :3] + np.random.default_rng(1).normal(size=(300, 3)) > 0.5).astype(int
 NET = "import torch\ndef build():\n    torch.manual_seed(0)\n    return torch.nn.Linear(4, 3)\n"
 
 
-def open_project(folder: Path, model: str, keys: str, promise="differs: at most 10%", students="false") -> Any:
-    lines = [f"models: {{large: {model}}}", "data: rows.csv", "machines: here", f"students: {students}", keys]
+def open_project(folder, model, keys, promise="differs: at most 10%", students="false", data="rows.csv"):
+    lines = [f"models: {{large: {model}}}", f"data: {data}", "machines: here", f"students: {students}", keys]
     (folder / "coe.yaml").write_text("\n".join([*lines, f"promise: {{{promise}, p99: 1 s, load: 1/s}}"]))
     return coe.open(folder)
 
@@ -85,7 +85,8 @@ def test_scores_and_sets_are_those_of_the_library(tmp_path: Path, kind: str) -> 
         (tmp_path / "label_rule.py").write_text("def predict(x):\n    return x[:, :3] > 0\n")
         expected = (X[:, :3] > 0).astype(float)
 
-    project = open_project(tmp_path, entry, "multi_label: {threat: 0.7, toxic: 0.3}", "accuracy: within 5%")
+    data = {"file": "rows.csv", "classes": list(LABELS)}
+    project = open_project(tmp_path, entry, "multi_label: {threat: 0.7, toxic: 0.3}", "accuracy: within 5%", data=data)
     table = project.predictions()
 
     assert label_scores(project, X) == pytest.approx(expected[:, [2, 0]], abs=1e-5)

@@ -19,7 +19,8 @@ def _logged(name, x, row_s):
     time.sleep(row_s * len(x))
 
 def _probabilities(score):
-    high = 1 / (1 + np.exp(-4 * score))
+    sign = -1 if os.path.exists(os.environ["CALLS"] + ".flipped") else 1
+    high = 1 / (1 + np.exp(-4 * sign * score))
     return np.stack([1 - high, high], axis=1)
 
 def small(x):
@@ -30,8 +31,7 @@ def large(x):
     _logged("large", x, float(os.environ.get("LARGE_S", 5e-4)))
     if (x[:, 2] == 666).any():
         raise ValueError("unlucky row")
-    sign = -1 if os.path.exists(os.environ["CALLS"] + ".flipped") else 1
-    return _probabilities(sign * (x[:, 1] + 0.5 * x[:, 2]))
+    return _probabilities(x[:, 1] + 0.5 * x[:, 2])
 """
 OPTIONS = {"differs": "2% from large", "classes": ("low", "high")}
 FLAGS = ("--differs", "2% from large", "--classes", "low,high")

@@ -36,7 +36,8 @@ def test_a_folder_of_parts_is_scored_in_order_and_only_escalated_rows_reach_the_
     assert sorted(path.name for path in Path("scored").iterdir()) == ["_SUCCESS", "part-00000.parquet"]
     assert {len(call) for call in calls(log, "large")[-3:-1]} == {512}, "full batches"
     batches = [call for call in calls(log, "large") if len(call) > 1]  # single rows warm it up
-    asked = [row for call in batches[1 + TIMED_RUNS :] for row in call]  # the first tests for batch effects
+    del batches[1 : 2 + TIMED_RUNS]  # the pilot sample is timed, and tested for batch effects
+    asked = [row for call in batches for row in call]
     assert sorted(asked) == np.flatnonzero(found["tier"] == 2).tolist()
     assert 0.3 < len(asked) / len(ROWS) < 0.7
     b, c = (ROWS[name].to_numpy() for name in "bc")

@@ -30,7 +30,7 @@ def large(x):
 """
 PROJECT = """\
 models: {small: "guard:small", large: "guard:large"}
-data: rows.csv
+data: {file: rows.csv, classes: [toxic, english]}
 multi_label: [toxic, english]
 moderation: {toxic: harassment}
 machines: [aws/c7i.large]

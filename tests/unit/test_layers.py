@@ -107,7 +107,7 @@ HEAVY = {
         "deployments/",
     ),
     "scipy.optimize": (
-        "coe/members/checks/class_order.py",
+        "coe/members/checks/label_order.py",
         "coe/placement/solver/linear_model.py",
         "coe/members/profiling/roofline.py",
         "coe/project/load/subtotals.py",

@@ -13,52 +13,59 @@ import yaml
 
 from coe.errors import InvalidInput, Problem
 from coe.io.data.labels import in_yaml, listed
-from coe.types import ABSTAINED, BoolArray, IntArray, Member
+from coe.members.reading import Reading
+from coe.types import ABSTAINED, IntArray, Member
 
 MAX_CLASSES = 2000
 """Classes of which another order is looked for; a model of more has a list of their names."""
 FEWEST_ROWS = 8
 """Rows by which another order has to be right more often: fewer may be chance."""
-_MIN_JACCARD = 0.3
-"""The mean overlap of outputs with other labels from which they count as these labels."""
 
 
 def refuse_other_order(
-    member: Member,
-    own: Sequence[str],
-    answers: IntArray,
-    labels: IntArray,
-    classes: Sequence[str],
-    is_by_name: bool = False,
+    member: Member, reading: Reading, answers: IntArray, labels: IntArray, classes: Sequence[str]
 ) -> None:
-    """Raise `InvalidInput` where a model's answers are right at least twice as often with its classes in another order.
+    """Raise `InvalidInput` if a model's answers are right at least twice as often with its classes in another order.
 
-    own: the classes in the model's own order, as its answers were read; empty for a model that says their names.
-    answers, labels: (items,) class indices.    is_by_name: a config names them, so only mix-ups of labelled classes count.
+    Args:
+        member: The model.
+        reading: How its answers were read. If a config names the classes, only mix-ups of those with labels count.
+        answers: Its class for each row.
+        labels: The right class for each row.
+        classes: The names of the classes.
     """
-    _refuse_counted_from_zero(member, answers, labels, classes)
-    if is_by_name:
+    refuse_counted_from_zero(member, answers, labels, classes)
+    if reading.is_by_name:
         answers = np.where(np.isin(answers, labels), answers, ABSTAINED)
-    meant = _meant(answers, labels, len(classes)) if 0 < len(own) <= MAX_CLASSES else None
+
+    meant = meant_classes(answers, labels, len(classes)) if reading.order else None
     if meant is None:
         return
-    order = [classes[meant[classes.index(name)]] if name in classes else name for name in own]
-    if not member.traits.has_classes_option:
-        columns = ", ".join(str(order.index(name)) for name in classes)
-        remedy = f"return its columns in the order of the data: [:, [{columns}]]"
-        remedy += f"; a single output must be the probability of {classes[1]}" if len(classes) == 2 else ""
-    else:
-        remedy = f"list the classes in the model's order: {_with_classes(member, order)}"
+
     before, after = (f"{(found == labels).mean():.0%}" for found in (answers, _read(answers, meant)))
-    rule = f"identifies its classes by position, and its order is not {listed(own)}"
-    if is_by_name:
-        rule = f"seems to have been trained with a label order different from the one it declares: {listed(own)}"
+    found = f"{before} correct answers, and {after} with another order"
+    rule = f"identifies its classes by position, and its order is not {listed(reading.order)}"
+    if reading.is_by_name:
+        rule = (
+            f"seems to have been trained with a label order different from the one it declares: {listed(reading.order)}"
+        )
     raise InvalidInput(
-        Problem(f"model '{member.name}'", rule, f"{before} correct answers, and {after} with another order", remedy)
+        Problem(f"model '{member.name}'", rule, found, order_remedy(member, reading.order, meant, classes))
     )
 
 
-def _refuse_counted_from_zero(member: Member, answers: IntArray, labels: IntArray, classes: Sequence[str]) -> None:
+def order_remedy(member: Member, own: Sequence[str], meant: IntArray, classes: Sequence[str]) -> str:
+    """Return the remedy for a model whose outputs were read as the classes `own`, given its `meant_classes`."""
+    order = [classes[meant[classes.index(name)]] if name in classes else name for name in own]
+    if member.traits.has_classes_option:
+        return f"list the classes in the model's order: {_with_classes(member, order)}"
+
+    columns = ", ".join(str(order.index(name)) for name in classes)
+    remedy = f"return its columns in the order of the data: [:, [{columns}]]"
+    return f"{remedy}; a single output must be the probability of {classes[1]}" if len(classes) == 2 else remedy
+
+
+def refuse_counted_from_zero(member: Member, answers: IntArray, labels: IntArray, classes: Sequence[str]) -> None:
     """Raise `InvalidInput` where a model counts from 0 the labels that occur, such as 1 to K: it was trained on ``y - 1``.
 
     Labels in an array are class indices, so such data have classes without rows.
@@ -80,25 +87,8 @@ def _refuse_counted_from_zero(member: Member, answers: IntArray, labels: IntArra
 
 def in_likely_order(answers: IntArray, labels: IntArray, classes: int) -> IntArray:
     """Return the answers in the class order that `refuse_other_order` would propose, or unchanged if there is none."""
-    meant = _meant(answers, labels, classes) if classes <= MAX_CLASSES else None
+    meant = meant_classes(answers, labels, classes)
     return answers if meant is None else _read(answers, meant)
-
-
-def likely_label_order(given: BoolArray, truth: BoolArray) -> IntArray | None:
-    """Return the label that each output of a multi-label model means, or None if each means its own.
-
-    Both arrays have shape (rows, labels). Another order must match the labels at least twice as well.
-    """
-    from scipy.optimize import linear_sum_assignment
-
-    shared = given.T.astype(np.float64) @ truth
-    jaccard = shared / np.maximum(1, given.sum(axis=0)[:, np.newaxis] + truth.sum(axis=0) - shared)
-    outputs, meant = linear_sum_assignment(jaccard + 1e-9 * np.eye(len(jaccard)), maximize=True)
-
-    moved = outputs[outputs != meant]
-    has_more_rows = shared[moved, meant[moved]].sum() >= shared[moved, moved].sum() + FEWEST_ROWS
-    fits_twice = jaccard[moved, meant[moved]].sum() >= max(2 * jaccard[moved, moved].sum(), _MIN_JACCARD * len(moved))
-    return np.asarray(meant) if has_more_rows and fits_twice else None
 
 
 def line_with(member: Member, key: str, value: str) -> str:
@@ -118,21 +108,18 @@ def _with_classes(member: Member, order: Sequence[str]) -> str:
     return line_with(member, "classes", in_yaml(order))
 
 
-def _meant(answers: IntArray, labels: IntArray, classes: int) -> IntArray | None:
+def meant_classes(answers: IntArray, labels: IntArray, classes: int) -> IntArray | None:
     """(classes,): for each class that is answered, the one that is meant; None where the answers mean what they say.
 
     The order is chosen on every other row and judged on the rest, where each class counts the same: a model that always gives the
     commonest class is right in no order.
     """
-    found = answers >= 0
+    if classes > MAX_CLASSES:
+        return None
+
+    found = (answers >= 0) & (labels >= 0)
     answers, labels = answers[found], labels[found]
-    cells = _cells(answers[::2], labels[::2], classes)
-    shares = cells / np.maximum(1, cells.sum(axis=1, keepdims=True)) + 1e-9 * np.eye(classes)
-    meant = np.arange(classes)
-    for _ in range(classes):
-        label, answer = np.unravel_index(shares.argmax(), shares.shape)
-        meant[answer] = label
-        shares[label], shares[:, answer] = -1, -1
+    meant = _best_matches(_cells(answers[::2], labels[::2], classes))
     cells = _cells(answers[1::2], labels[1::2], classes)
     moved = np.flatnonzero((meant != np.arange(classes)) & (cells.sum(axis=1)[meant] > 0))
     rows = cells[meant[moved]]
@@ -140,6 +127,22 @@ def _meant(answers: IntArray, labels: IntArray, classes: int) -> IntArray | None
     total = np.maximum(1, rows.sum(axis=1))
     is_other = as_meant.sum() >= as_said.sum() + FEWEST_ROWS and (as_meant / total).sum() >= 2 * (as_said / total).sum()
     return meant if is_other else None
+
+
+def _best_matches(cells: IntArray) -> IntArray:
+    """Return a label for each answer. The pairs with the largest share of a label's rows are matched first."""
+    shares = cells / np.maximum(1, cells.sum(axis=1, keepdims=True)) + 1e-9 * np.eye(len(cells))
+    pairs = np.argwhere(shares)[np.argsort(-shares[shares > 0], kind="stable")]
+
+    meant = np.full(len(cells), -1)
+    is_taken = np.zeros(len(cells), dtype=np.bool_)
+    for label, answer in pairs.tolist():
+        if meant[answer] < 0 and not is_taken[label]:
+            meant[answer] = label
+            is_taken[label] = True
+
+    meant[meant < 0] = np.flatnonzero(~is_taken)
+    return meant
 
 
 def _cells(answers: IntArray, labels: IntArray, classes: int) -> IntArray:

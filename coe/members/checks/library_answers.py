@@ -21,6 +21,7 @@ from coe.errors import InvalidInput, Problem
 from coe.io.data.dataset import DataSet
 from coe.io.data.formats import read_rows
 from coe.io.data.labels import spelled
+from coe.io.data.records import as_frame
 from coe.io.data.rows import Rows
 from coe.io.data.table_files import is_table, read_frame
 from coe.members.base import Checked, make_runner
@@ -34,6 +35,7 @@ MAX_ROUNDED = 0.01
 """The share of the answers that rounding to float32 may change: a value at a split of a tree falls on either side."""
 MAX_SHOWN = 300
 """Characters of a row in a message."""
+_ABSENT = np.iinfo(np.int64).min
 
 
 @dataclass(frozen=True)
@@ -43,6 +45,7 @@ class FileSample:
     x: NDArray[Any]
     """As models get them."""
     y: IntArray
+    """Negative for a row without a label."""
     numbers: IntArray
     """Their positions in the file."""
     frame: Any
@@ -50,21 +53,37 @@ class FileSample:
     file: str
 
 
-def file_sample(path: Path, data: DataSet) -> FileSample:
-    """A random sample of the rows that `data` has from this file."""
+def file_sample(path: Path | None, data: DataSet) -> FileSample:
+    """A random sample of the rows that `data` has from this file. Without a file, pandas gets the parsed values."""
+    if path is None:
+        rows = np.sort(np.random.default_rng(0).permutation(len(data))[:SAMPLE_ROWS])
+        return FileSample(data.x[rows], data.y[rows], rows, _as_frame(data, data.x[rows]), "the sample")
+
     every = (
         read_rows(path, like=Rows(data.x, data.y, None, features=data.features, columns=data.columns)).x
         if is_table(path)
         else data.x
     )
     labels = dict(zip(_keys(data.x), data.y.tolist(), strict=True))
-    label = np.array([labels.get(key, -1) for key in _keys(every)])
-    rows = np.sort(np.random.default_rng(0).permutation(np.flatnonzero(label >= 0))[:SAMPLE_ROWS])
+    label = np.array([labels.get(key, _ABSENT) for key in _keys(every)])
+    rows = np.sort(np.random.default_rng(0).permutation(np.flatnonzero(label != _ABSENT))[:SAMPLE_ROWS])
     frame = None
     with suppress(ImportError, ValueError, TypeError, KeyError, OSError), warnings.catch_warnings(action="ignore"):
         whole = _read_by_pandas(path, data, every)
         frame = whole.iloc[rows].reset_index(drop=True) if len(whole) == len(every) else None
     return FileSample(every[rows], label[rows], rows, frame, path.name)
+
+
+def _as_frame(data: DataSet, x: NDArray[Any]) -> Any:
+    """Return rows as a DataFrame, or None if pandas is not installed."""
+    try:
+        import pandas
+    except ImportError:
+        return None
+
+    if data.columns:
+        return as_frame(x, data.columns)
+    return pandas.DataFrame(x, columns=list(data.features) if len(data.features) == x.shape[1] else None)
 
 
 def _keys(x: NDArray[Any]) -> list[object]:
@@ -113,7 +132,7 @@ def _has_labels(member: Member, pool: Pool, folder: Path) -> bool:
 
 
 class _Outcome(NamedTuple):
-    """A model's answers to the sample, and how good they are; all arrays are (rows,)."""
+    """A model's answers to the sample, and how good they are on those of its rows that have labels."""
 
     answers: IntArray
     is_right: BoolArray
@@ -130,8 +149,9 @@ def _asked(
     runner.load()
     reply = runner.ask(sample.x)
     answers = answered(reply.probs, reply.answers)
-    errors = reply.probs - (sample.y[:, None] == np.arange(len(pool.classes)))
-    return _Outcome(answers, answers == sample.y, (errors**2).sum(axis=1, dtype=np.float64)), runner
+    is_labeled = sample.y >= 0
+    errors = (reply.probs - (sample.y[:, None] == np.arange(len(pool.classes))))[is_labeled]
+    return _Outcome(answers, (answers == sample.y)[is_labeled], (errors**2).sum(axis=1, dtype=np.float64)), runner
 
 
 def _differences(member: Member, runner: Checked, pool: Pool, sample: FileSample, ours: IntArray) -> Iterator[Note]:
@@ -201,9 +221,9 @@ def _about_option(member: Member, key: str, line: str, ours: _Outcome, changed: 
             "early_stopping_ignored",
             f"{member.name} was trained with early stopping and saved as a Booster, so all its trees are used, as "
             f"in Booster.predict. Stopping at the best iteration, as XGBClassifier does, changes {count:,} of "
-            f"{len(gain):,} answers. To do so, write `{line}`; to keep all trees, write `trees: all`.",
+            f"{len(ours.answers):,} answers. To do so, write `{line}`; to keep all trees, write `trees: all`.",
         )
-    elif gain.mean() > 2 * gain.std() / np.sqrt(len(gain)):  # a paired test, at two standard errors
+    elif len(gain) > 1 and gain.mean() > 2 * gain.std() / np.sqrt(len(gain)):  # a paired test, at two standard errors
         rule = "seems to have been trained on a sparse matrix, where zero means missing"
         found = (
             f"an accuracy of {ours.is_right.mean():.1%}, and {changed.is_right.mean():.1%} with zeros as missing values"

@@ -19,6 +19,7 @@ from coe.io.data.dataset import DataSet, content_hashes
 from coe.members.base import Checked, make_runner
 from coe.members.checks.class_order import refuse_other_order
 from coe.members.predict import answered, replies
+from coe.members.reading import Reading
 from coe.types import Member, Pool
 from coe.types.tables import PredictionTable
 
@@ -95,9 +96,7 @@ def first_look(pool: Pool, folder: Path, data: DataSet, progress: Callable[[int,
             row_s[member.name] = (time.perf_counter() - started) / len(rows)
             core_s[member.name] = max(1e-9, time.process_time() - used) / len(rows)
         if is_enough:
-            refuse_other_order(
-                member, runner.inner.in_order, answers[:, column], rows.y, pool.classes, runner.inner.is_by_name
-            )
+            refuse_other_order(member, Reading.of(runner.inner), answers[:, column], rows.y, pool.classes)
     table = PredictionTable(
         members=tuple(row_s),
         classes=pool.classes,

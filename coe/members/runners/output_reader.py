@@ -68,7 +68,10 @@ class OutputReader:
     def read(self, result: Any, count: int) -> Probabilities:
         """Convert the outputs for `count` items. An array of no known form is returned for `Checked` to explain."""
         if self._pool.labels:
-            return function_scores(result, self._member)
+            scores = function_scores(result, self._member)
+            if count and not _names_labels(result):
+                self.assumed_reading = self.assumed_reading or _show(scores[0])
+            return scores
         if self._cut is not None:
             return self._cut.probabilities(np.asarray(result))
 
@@ -173,7 +176,7 @@ def function_scores(result: Any, member: Member) -> Probabilities:
     assert member.label_outputs is not None
     names = member.label_outputs.names
 
-    if hasattr(result, "keys") and all(isinstance(key, str) for key in result):  # a dictionary or a data frame
+    if _has_named_columns(result):
         return checked_scores(np.column_stack(_in_order(dict(result), member)), member)
     if isinstance(result, np.ndarray) or not isinstance(result, Sequence):
         return checked_scores(result, member)
@@ -182,7 +185,7 @@ def function_scores(result: Any, member: Member) -> Probabilities:
     for entry in result:
         if isinstance(entry, Mapping):
             rows.append(_in_order(entry, member))
-        elif not isinstance(entry, list | tuple | set) or any(isinstance(value, Number | np.bool_) for value in entry):
+        elif _is_row_of_scores(entry):
             rows.append(entry)
         elif any(isinstance(value, Mapping) for value in entry):
             rows.append(_in_order({value.get("label"): value.get("score") for value in entry}, member))
@@ -190,6 +193,24 @@ def function_scores(result: Any, member: Member) -> Probabilities:
             _check_known(entry, member)
             rows.append([name in entry for name in names])
     return checked_scores(rows, member)
+
+
+def _names_labels(result: Any) -> bool:
+    """Return whether `function_scores` reads a result by the names in it."""
+    if _has_named_columns(result):
+        return True
+    return isinstance(result, Sequence) and not any(map(_is_row_of_scores, result))
+
+
+def _has_named_columns(result: Any) -> bool:
+    """Return whether a result is a dictionary or a data frame whose keys are names."""
+    return hasattr(result, "keys") and all(isinstance(key, str) for key in result)
+
+
+def _is_row_of_scores(entry: Any) -> bool:
+    if isinstance(entry, list | tuple | set):
+        return any(isinstance(value, Number | np.bool_) for value in entry)
+    return not isinstance(entry, Mapping)
 
 
 def _in_order(by_label: Mapping[Any, Any], member: Member) -> list[Any]:

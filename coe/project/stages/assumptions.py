@@ -2,23 +2,21 @@
 
 from __future__ import annotations
 
-from collections.abc import Iterator
+from collections.abc import Iterator, Sequence
 
 import numpy as np
 
 from coe.cascade.duplicates import check_duplicates
-from coe.cascade.recall import label_indicators
 from coe.errors import InvalidInput, Problem, Remedy
 from coe.io.data.dataset import DataSet, DataSummary
 from coe.io.data.images import has_16_bits
 from coe.io.data.labels import listed
 from coe.io.storage.proposed_keys import DataKeys
-from coe.members.checks.class_order import likely_label_order
+from coe.members.checks.evidence import MIN_LABELS, OrderKey
 from coe.project.folder import ProjectFolder, location
 from coe.project.keys.remedy_lines import with_project_values
 from coe.project.stages.input_dtype import rounding_problems
 from coe.project.stages.inputs import data_settings
-from coe.project.stages.multi_label import assumed_order
 from coe.types import Front, Pool
 from coe.types.tables import PredictionTable
 
@@ -67,19 +65,15 @@ def check_classes(project: ProjectFolder, summary: DataSummary | None, table: Pr
         raise InvalidInput(Problem(where, rule, f"{summary.minus_one:,} rows", remedy))
 
 
-def check_label_order(project: ProjectFolder, pool: Pool, table: PredictionTable) -> None:
-    """Raise `InvalidInput` if the labels contradict the order that is assumed for multi-label models' outputs."""
-    if project.file.is_label_free or not assumed_order(project, pool):
-        return
+def order_key(project: ProjectFolder, rows: DataSet) -> OrderKey:
+    """Return the key `data.classes` of a project with these rows."""
+    settings = data_settings(project)
+    has_labels = not project.file.is_multi_label and bool((rows.y >= 0).sum() >= MIN_LABELS)
 
-    truth = label_indicators(table, table.labels)
-    for member in pool.members:
-        given = label_indicators(table, table.outputs([member.name]).answers[:, 0])
-        if (meant := likely_label_order(given, truth)) is not None:
-            keys = DataKeys(file=data_settings(project).file, classes=[pool.labels[index] for index in meant])
-            rule = f"must list the labels in the order of {member.name}'s outputs, which is not {listed(pool.labels)}"
-            remedy = with_project_values(Remedy("write ", keys), project)
-            raise InvalidInput(Problem(location(project, "data.classes"), rule, remedy=remedy))
+    def propose(classes: Sequence[str]) -> str:
+        return with_project_values(Remedy("write ", DataKeys(file=settings.file, classes=list(classes))), project)
+
+    return OrderKey(location(project, "data.classes"), propose, is_settled=bool(settings.classes) or has_labels)
 
 
 def check_sample(project: ProjectFolder, front: Front, table: PredictionTable, distinct_rows: int) -> None:

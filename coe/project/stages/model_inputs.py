@@ -12,11 +12,11 @@ from coe.io.data.labels import spelled
 from coe.io.data.table_files import is_table
 from coe.members.base import ANY_TEXT
 from coe.members.code import fingerprint
+from coe.members.own_classes import own_labels
 from coe.members.shorthand import member_from
 from coe.members.trained_columns import trained_columns
 from coe.project.cache import ProjectCache
 from coe.project.file import Data, ProjectFile
-from coe.project.stages.multi_label import own_labels
 from coe.types import Member
 
 COLUMNS_FILE = "columns.json"

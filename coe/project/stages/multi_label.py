@@ -5,15 +5,13 @@ from __future__ import annotations
 import json
 from collections.abc import Iterator, Sequence
 from dataclasses import replace
-from pathlib import Path
 
 import numpy as np
 
 from coe.errors import InvalidInput, Problem, did_you_mean, model_location
 from coe.io.data.dataset import DataSet, positions_of
 from coe.io.data.labels import folded, listed, spelled
-from coe.members.hub.classes import config_labels
-from coe.members.hub.source import CONFIG, Source
+from coe.members.own_classes import names_its_labels, own_labels
 from coe.project.folder import ProjectFolder, location
 from coe.project.promise import Promise
 from coe.types import BEST, BoolArray, Member, Pool
@@ -147,22 +145,9 @@ def _output_names(project: ProjectFolder, member: Member, rows: DataSet) -> tupl
         names = listed_in_data or in_rows or file.named_labels
 
     if not names:
-        remedy = "list them in the model's order: `multi_label: [first, second]`"
+        remedy = "list them in the model's order under `data.classes`"
         raise InvalidInput(Problem(where, "does not name its labels, and neither does the data", remedy=remedy))
     return names
-
-
-def own_labels(member: Member, folder: Path) -> tuple[str, ...]:
-    """Return the labels that a model's entry or its config names."""
-    given = member.options.get("classes")
-    if isinstance(given, list | tuple | dict) and member.traits.has_classes_option:
-        return tuple(map(spelled, given))
-    if not member.traits.loads_hub_model or {"head", "hypothesis"} & member.options.keys():
-        return ()
-
-    source = Source(member, folder)
-    source.check_pinned()
-    return config_labels(source.settings(CONFIG))
 
 
 def assumed_order(project: ProjectFolder, pool: Pool) -> tuple[str, ...]:
@@ -170,20 +155,12 @@ def assumed_order(project: ProjectFolder, pool: Pool) -> tuple[str, ...]:
     if project.file.data is not None and project.file.data.classes:
         return ()
 
-    outputs = (member.label_outputs for member in _unnamed_members(project, pool))
+    outputs = (member.label_outputs for member in pool.members if not names_its_labels(member, project.folder))
     return next((output.names for output in outputs if output is not None), ())
 
 
 def label_notes(project: ProjectFolder, pool: Pool, file_rows: DataSet) -> Iterator[Note]:
-    """Yield notes on `assumed_order`, and on labels of the data that are ignored because no model has them."""
-    labels = assumed_order(project, pool)
-    if len(labels) > 1:
-        models = ", ".join(member.name for member in _unnamed_members(project, pool))
-        remedy = "To confirm or change it, set `data.classes`."
-        yield Note(
-            "assumed_label_order", f"The outputs of {models} are taken as {listed(labels)}, in this order. {remedy}"
-        )
-
+    """Yield a note on the labels of the data that are ignored because no model has them."""
     outputs = _reference_outputs(project, pool)
     if unknown := [name for name in _model_spellings(file_rows, outputs).values() if name not in outputs]:
         yield Note(
@@ -196,14 +173,6 @@ def _reference_outputs(project: ProjectFolder, pool: Pool) -> tuple[str, ...]:
     reference = pool.members[-1] if project.file.reference == BEST else pool.member(project.file.reference)
     assert reference.label_outputs is not None
     return reference.label_outputs.names
-
-
-def _unnamed_members(project: ProjectFolder, pool: Pool) -> list[Member]:
-    return [
-        member
-        for member in pool.members
-        if "hypothesis" not in member.options and not own_labels(member, project.folder)
-    ]
 
 
 def _thresholds(

@@ -9,7 +9,7 @@ from __future__ import annotations
 
 import functools
 import json
-from collections.abc import Callable, Iterable, Iterator, Mapping
+from collections.abc import Callable, Iterator, Mapping
 from contextlib import suppress
 from dataclasses import replace
 from functools import partial
@@ -19,15 +19,15 @@ import numpy as np
 from numpy.typing import NDArray
 
 from coe.cascade.search import SPLIT
-from coe.errors import CoeError, InvalidInput, Problem, gathered
+from coe.errors import CoeError, InvalidInput
 from coe.io.data.dataset import DataSet
 from coe.io.data.labels import listed
 from coe.io.data.records import as_dicts
 from coe.io.storage import files
-from coe.members.checks import library_answers
-from coe.members.checks.batch_effects import check_batch_effects, may_depend_on_batch
-from coe.members.checks.class_order import FEWEST_ROWS, refuse_other_order
+from coe.members.checks.class_agreement import are_positions
+from coe.members.checks.evidence import MIN_LABELS, Evidence
 from coe.members.checks.majority import no_better_than_majority
+from coe.members.checks.model_check import CheckedModels, check_models
 from coe.members.checks.one_class import one_class_warning
 from coe.members.checks.staleness import asked_again, without_rounding_changes
 from coe.members.code import fingerprint
@@ -40,6 +40,7 @@ from coe.project.stages import assumptions, hub_models, prompted_models
 from coe.project.stages.distillation import Distillation
 from coe.project.stages.inputs import Inputs, data_settings
 from coe.project.stages.item_sizes import item_sizes
+from coe.project.stages.model_records import ModelRecords
 from coe.project.stages.pricing import Pricing
 from coe.project.stages.reference_answers import PREDICTIONS_FILE
 from coe.project.stages.row_outputs import RowOutputs, run_models
@@ -68,22 +69,43 @@ class Predictions:
         self._nondeterministic: list[str] = []
         # The last results of two steps that every later stage repeats, each with the input that it belongs to.
         self._last_completed: tuple[PredictionTable, PredictionTable] | None = None
-        self._last_comparison: tuple[dict[str, str], list[Note]] | None = None
+        self._last_check: tuple[Evidence, CheckedModels] | None = None
 
     def table(self) -> PredictionTable:
         """Return every model's predictions for every row. Only new or changed models are run.
 
         Raises:
-            InvalidInput: A model's answers differ from those of its library's own `predict`, or from its replies,
-                or depend on its batch.
+            InvalidInput: A model fails `check_models`.
         """
+        return self.checked().table
+
+    def checked(self) -> CheckedModels:
+        """Return the models of `coe.yaml` once they have passed their check. Cached outputs are checked too."""
+        return self._check()[1]
+
+    def _check(self) -> tuple[Evidence, CheckedModels]:
         self._verify_cache()
         table = self.unverified_table()
-        self._test_models()
-        pool = self._students.pool
-        unlogged = pool.model_copy(update={"members": tuple(m for m in pool.members if not m.logged)})
-        prompted_models.check_replies(self._project, unlogged, self._students.data)
-        return table
+        if self._last_check is None or self._last_check[0].table is not table:
+            evidence = self._evidence(table)
+            self._last_check = (evidence, check_models(evidence))
+        return self._last_check
+
+    def _evidence(self, table: PredictionTable) -> Evidence:
+        project = self._project
+        students = self._students
+        pool = self._inputs.pool
+
+        return Evidence(
+            pool=pool,
+            folder=project.folder,
+            table=table,
+            rows=replace(students.data, y=students.true_labels(), classes=pool.classes),
+            file=project.folder / data_settings(project).file,
+            reference=project.file.reference if project.file.is_label_free else None,
+            order_key=assumptions.order_key(project, self._inputs.rows),
+            records=ModelRecords(project, pool, students.data_fingerprint),
+        )
 
     def check_assumptions(self) -> None:
         """Raise `InvalidInput` if a certificate would rest on a guess about the rows or the classes."""
@@ -92,8 +114,6 @@ class Predictions:
         table = self.table()
         hub_models.compare_mismatched_again(self._project, self._inputs.pool, self._inputs.rows)
         assumptions.check_classes(self._project, self._inputs.rows.found, table)
-        assumptions.check_label_order(self._project, self._inputs.pool, table)
-        self._check_class_order(table)
 
     def held_out_table(self) -> PredictionTable:
         """Return the predictions that the served models repeat, which out-of-fold outputs are not."""
@@ -144,8 +164,8 @@ class Predictions:
         data = self._students.data
         first_rows = data.x[:INSPECTED_ROWS]
 
-        yield from self._test_models()
-        yield from prompted_models.reply_warnings(self._project, pool, data.x)
+        yield from self.checked().notes
+        yield from prompted_models.prompt_warnings(self._project, pool)
         yield from with_code("quantized_checkpoint", prompted_models.quantization_warnings(self._project, pool))
         yield from with_code("one_class_answers", self._one_class_warning(table))
         yield from self._class_order_notes()
@@ -178,37 +198,14 @@ class Predictions:
 
     def _unconfirmed_reading(self) -> str:
         """Return how the reference model is read, if neither names nor labels confirm the order of its classes."""
-        file = self._project.file
-        pool = self._students.pool
-        if not file.is_label_free or file.reference not in file.models:
+        evidence, _ = self._check()
+        pool = evidence.pool
+        has_labels = (self._inputs.rows.y >= 0).sum() >= MIN_LABELS
+        if evidence.reference is None or pool.labels or has_labels or are_positions(pool.classes):
             return ""
 
-        are_positions = pool.classes == tuple(map(str, range(len(pool.classes))))
-        has_labels = (self._inputs.rows.y >= 0).sum() >= 4 * FEWEST_ROWS
-        return "" if are_positions or has_labels else self._reading(pool.member(file.reference))
-
-    def _reading(self, member: Member) -> str:
-        return RowOutputs(self._project, self._students.pool, member).reading()
-
-    def _check_class_order(self, table: PredictionTable) -> None:
-        """Refuse an order of the reference's classes that nobody has stated, or that another model contradicts."""
-        if not (reading := self._unconfirmed_reading()):
-            return
-
-        project = self._project
-        pool = self._students.pool
-        reference = pool.member(project.file.reference)
-        if not data_settings(project).classes:
-            rule = f"must list the classes in the order of {reference.name}'s outputs, which too few labels confirm"
-            remedy = "write them there, or return the classes by name"
-            raise InvalidInput(Problem(location(project, "data.classes"), rule, reading, remedy))
-
-        # A model that names its classes stands in for the labels.
-        answers = table.outputs([reference.name]).answers[:, 0]
-        for member in self._inputs.pool.members:
-            if member.name != reference.name and not self._reading(member):
-                named = table.outputs([member.name]).answers[:, 0]
-                refuse_other_order(reference, pool.classes, answers[named >= 0], named[named >= 0], pool.classes)
+        reference = pool.member(evidence.reference)
+        return "" if reference.traits.loads_hub_model else evidence.reading(reference).example
 
     def _one_class_warning(self, table: PredictionTable) -> Iterator[str]:
         file = self._project.file
@@ -397,7 +394,7 @@ class Predictions:
             return False
         if not is_self_contained(member):
             return True
-        return not self._project.cache.is_fresh(*self._test_record("verified", member))
+        return not self._project.cache.is_fresh(*self._verification_record(member))
 
     def _recheck(self, member: Member, cached: PredictionTable) -> str:
         return asked_again(
@@ -405,20 +402,16 @@ class Predictions:
         )
 
     def _mark_verified(self, member: Member) -> None:
-        self._project.cache.store_text(*self._test_record("verified", member), member.name)
+        self._project.cache.store_text(*self._verification_record(member), member.name)
 
-    def _test_record(self, test: str, member: Member) -> tuple[str, dict[str, str]]:
-        """Return the name and the inputs of the cached file that records a test of a model."""
+    def _verification_record(self, member: Member) -> tuple[str, dict[str, str]]:
+        """Return the name and the inputs of the file that records that a model's predictions are verified."""
         inputs = {
             "model": fingerprint(member, self._project.folder),
             "data": self._students.data_fingerprint,
             "packages": packages_fingerprint(),
         }
-        return f"{test}/{digest(member.name)[:16]}.txt", inputs
-
-    def _test_notes(self, test: str, member: Member, run: Callable[[], Iterable[Note]]) -> list[Note]:
-        """Return the warnings of a test, which runs once for each version of a model."""
-        return self._project.cache.get_notes(*self._test_record(test, member), run)
+        return f"verified/{digest(member.name)[:16]}.txt", inputs
 
     def _discard(self, changed: list[str], cached: PredictionTable, fingerprints: Mapping[str, str]) -> None:
         """Remove the cached predictions of the changed models, and give those models a new revision."""
@@ -438,45 +431,6 @@ class Predictions:
     def _read_revisions(self) -> dict[str, str]:
         cache = self._project.cache
         return dict(cache.read_json(REVISIONS_FILE)) if cache.recorded_inputs(REVISIONS_FILE) else {}
-
-    # --- Testing the models -------------------------------------------------------------------------------------------
-
-    def _test_models(self) -> list[Note]:
-        """Test each new or changed model against its library's `predict` and on single rows. Return the warnings."""
-        fingerprints = self._model_fingerprints()
-        if self._last_comparison is not None and self._last_comparison[0] == fingerprints:
-            return self._last_comparison[1]
-
-        project = self._project
-        pool = self._students.pool
-        data = self._students.data.in_classes(pool.classes)
-        data_path = project.folder / data_settings(project).file
-        read_sample = functools.cache(partial(library_answers.file_sample, data_path, data))
-
-        def compare(member: Member) -> list[Note]:
-            return self._test_notes(
-                "library", member, lambda: library_answers.compare(member, pool, project.folder, read_sample())
-            )
-
-        def test_batches(member: Member) -> list[Note]:
-            def run() -> list[Note]:
-                check_batch_effects(member, pool, project.folder, data.x)
-                return []
-
-            return self._test_notes("batches", member, run)
-
-        comparisons = [
-            partial(compare, member)
-            for member in self._inputs.pool.members
-            if member.traits.has_library_answers and data.x.ndim == 2 and not pool.labels
-        ]
-        batch_tests = [
-            partial(test_batches, member) for member in filter(may_depend_on_batch, self._inputs.pool.members)
-        ]
-
-        warnings = [warning for of_model in gathered(*comparisons, *batch_tests) for warning in of_model]
-        self._last_comparison = (fingerprints, warnings)
-        return warnings
 
 
 def _changed_model_message(member: Member) -> str:

@@ -11,15 +11,17 @@ import numpy as np
 
 from coe.io.data.dataset import DataSet, content_hashes
 from coe.io.storage import files
+from coe.members.checks.class_order import refuse_other_order
 from coe.members.checks.staleness import asked_again, without_rounding_changes
 from coe.members.code import fingerprint
 from coe.members.predict import REQUESTS
 from coe.project.cache import Fingerprints, ProjectCache, digest
 from coe.project.folder import Progress, ProjectFolder
 from coe.project.stages import hub_models, prompted_models
+from coe.project.stages.model_records import ModelRecords
 from coe.project.stages.row_outputs import RowOutputs, run_models
 from coe.project.stages.self_contained import is_self_contained, packages_fingerprint
-from coe.types import Pool
+from coe.types import IntArray, Pool
 from coe.types.tables import PredictionTable
 
 REFERENCE_FILE = "reference.npz"
@@ -82,6 +84,8 @@ def reference_predictions(
 
     order = np.argsort(table.items)
     positions = order[np.searchsorted(table.items, content, sorter=order)]
+    _refuse_before_training(project, pool, table.answers[positions, 0], rows.y)
+
     return replace(
         table,
         items=rows.items,
@@ -94,6 +98,14 @@ def reference_predictions(
         sample=rows.sample,
         groups=rows.groups,
     )
+
+
+def _refuse_before_training(project: ProjectFolder, pool: Pool, answers: IntArray, labels: IntArray) -> None:
+    """Refuse an order of classes that `check_models` would refuse only after students have learned it."""
+    (member,) = pool.members
+    is_labeled = labels >= 0
+    if is_labeled.any() and (reading := ModelRecords(project, pool).reading(member)) is not None and not pool.labels:
+        refuse_other_order(member, reading, answers[is_labeled], labels[is_labeled], pool.classes)
 
 
 def _load_valid(project: ProjectFolder, pool: Pool, rows: DataSet, inputs: Fingerprints) -> PredictionTable | None:

@@ -27,10 +27,11 @@ from coe.io.storage.permissions import private_folder
 from coe.members.checks.staleness import asked_again
 from coe.members.code import fingerprint
 from coe.members.devices.assignment import using_all_cores
-from coe.members.predict import OutputStore, predict
+from coe.members.predict import OutputStore, run_pool
 from coe.project.cache import digest
 from coe.project.folder import ProjectFolder
 from coe.project.stages.embeddings import embedding_once
+from coe.project.stages.model_records import ModelRecords
 from coe.project.stages.self_contained import is_self_contained, packages_fingerprint
 from coe.types import MISSING_VOTE, IntArray, Member, Pool, Probabilities
 from coe.types.tables import PredictionTable
@@ -85,22 +86,6 @@ class RowOutputs(OutputStore):
         self._pending.append((_row_keys(x)[is_answered], answers[is_answered], probs[is_answered]))
         if time.monotonic() >= self._next_write_s:
             self._write_chunk()
-
-    def add_reading(self, reading: str) -> None:
-        """Keep the reference model's example for `coe check`, which may not call the model again."""
-        file = self._project.file
-        if file.is_label_free and self._member.name == file.reference and bool(reading) != bool(self.reading()):
-            self._project.cache.store_text(*self._reading_record(), reading)
-
-    def reading(self) -> str:
-        """Return the stored example of an output that was read by position, if any."""
-        name, inputs = self._reading_record()
-        cache = self._project.cache
-        return files.read_text(cache.path(name)) if cache.is_fresh(name, inputs, survives_upgrade=True) else ""
-
-    def _reading_record(self) -> tuple[str, dict[str, str]]:
-        inputs = {"model": fingerprint(self._member, self._project.folder), "classes": digest(self._pool.classes)}
-        return f"readings/{digest(self._member.name)[:16]}.txt", inputs
 
     def finish(self) -> None:
         """Store the remaining outputs of a slow model."""
@@ -185,7 +170,7 @@ def run_models(
     known: PredictionTable | None = None,
     out_of_fold: Callable[[Member], PredictionTable | None] = lambda _: None,
 ) -> PredictionTable:
-    """Return `coe.predict` for a project, computed on all cores and only for the rows that are not stored.
+    """Return `run_pool` for a project, computed on all cores and only for the rows that are not stored.
 
     `out_of_fold` returns a student's outputs for the rows that it has learned, which take the place of its own.
     """
@@ -195,8 +180,9 @@ def run_models(
             return _CrossValidatedOutputs(project, pool, member, table)
         return RowOutputs(project, pool, member)
 
+    records = ModelRecords(project, pool)
     with using_all_cores(), embedding_once(project):
-        return predict(pool, project.folder, data, progress, keep, known=known, store_for=store_for)
+        return run_pool(pool, project.folder, data, progress, keep, known=known, store_for=store_for, records=records)
 
 
 def _row_keys(x: NDArray[Any]) -> NDArray[np.bytes_]:

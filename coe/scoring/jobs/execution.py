@@ -20,6 +20,7 @@ from coe.cascade.table_certificate import (
     thresholds_passing_classes,
 )
 from coe.cascade.table_classes import labeled_by_last_model
+from coe.members.checks.model_check import CheckedModels
 from coe.scoring.batch_api import MAX_REQUESTS, BatchApi
 from coe.scoring.jobs.column_order import save_order
 from coe.scoring.jobs.consent import Consent
@@ -40,10 +41,16 @@ BATCH_BYTES = 2**27
 
 
 class JobExecutor:
-    """Carries out a job whose pilot sample is complete, and records each result in its state."""
+    """Carries out a job whose pilot sample is complete, and records each result in its state.
 
-    def __init__(self, planner: JobPlanner, supply: TierSupply, consent: Consent) -> None:
-        self._planner = planner
+    Attributes:
+        checked: The job's models, other than its students.
+        planner: Its planner.
+    """
+
+    def __init__(self, checked: CheckedModels, planner: JobPlanner, supply: TierSupply, consent: Consent) -> None:
+        self.checked = checked
+        self.planner = planner
         self._supply = supply
         self._consent = consent
         self._backends = planner.backends
@@ -63,7 +70,7 @@ class JobExecutor:
 
         job = job.model_copy(update={"cascade": certified, "reused_rows": self._reused_rows()})
         if certified is None:
-            job = self._planner.choose_first_tier(job)
+            job = self.planner.choose_first_tier(job)
         return job.model_copy(update={"baseline_usd": self._baseline_usd(job)})
 
     def commit(self, job: Job) -> None:
@@ -83,7 +90,7 @@ class JobExecutor:
             steps = [(model, 0) for model in job.first_tier.members]
             steps.append((job.reference, 1))
 
-        deadline_s = time.monotonic() + (self._planner.deadline_s or math.inf)
+        deadline_s = time.monotonic() + (self.planner.deadline_s or math.inf)
         for model, tier in steps:
             with self._backends.open_workers(model, planned[model]) as workers:
                 if model == job.reference and job.first_tier is not None and job.cascade is None:
@@ -248,7 +255,7 @@ class JobExecutor:
     def _test_rare_classes(self, tier: FirstTier, sample: IntArray, delta: float) -> tuple[int, dict[str, float]]:
         """Return how many thresholds meet the limits of the rare classes, and these limits."""
         outputs = OutputView(self._state.stores, sample, self._backends.pool.classes)
-        rare = self._planner.rare_classes(tier, outputs)
+        rare = self.planner.rare_classes(tier, outputs)
         _, scores = answers_and_scores(tier.members, tier.rule, outputs.outputs(tier.members))
 
         limits = {each.name: limit for each in rare if (limit := limit_for_rows(each.rows, delta))}
@@ -283,14 +290,14 @@ class JobExecutor:
         return accepted, differing
 
     def _remaining_rows(self, model: str) -> int:
-        return sum(pending.rows for pending in self._planner.pending_passes(self._state.job) if pending.model == model)
+        return sum(pending.rows for pending in self.planner.pending_passes(self._state.job) if pending.model == model)
 
     def _baseline_usd(self, job: Job) -> float | None:
         """Estimate the cost of the reference model alone from its outputs so far.
 
         Call this before the reference model's pass, since most of its later outputs are for unusually hard rows.
         """
-        baseline = self._planner.baseline(job)
+        baseline = self.planner.baseline(job)
         return None if baseline is None else baseline.usd
 
     def _reused_rows(self) -> int:

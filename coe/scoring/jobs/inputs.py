@@ -5,6 +5,7 @@ from __future__ import annotations
 from collections.abc import Iterable, Sequence
 from dataclasses import dataclass
 from functools import cached_property
+from pathlib import Path
 from typing import Any
 
 from numpy.typing import NDArray
@@ -12,7 +13,7 @@ from numpy.typing import NDArray
 from coe.cost.machines import HERE, is_here
 from coe.cost.own_machines import at_whole_price
 from coe.errors import InvalidInput, Problem
-from coe.io.data.label_column import few
+from coe.io.data.label_column import CERTAIN, few
 from coe.io.data.table import Table
 from coe.io.storage import files
 from coe.members.code import fingerprint
@@ -24,10 +25,10 @@ from coe.project.offers import local_offer, offers_of
 from coe.project.project_data import ProjectData
 from coe.project.promise import Promise
 from coe.project.stages.assumptions import check_inputs
+from coe.project.stages.cpu_timer import CpuTimer
 from coe.project.stages.inputs import Inputs
 from coe.project.stages.node_profiles import NodeProfiles
 from coe.project.stages.pricing import Hardware, hosted_prices
-from coe.project.stages.timings import CpuTimer
 from coe.scoring.items import ItemSchema
 from coe.scoring.jobs.table_sample import TableSample
 from coe.scoring.source import TableSource
@@ -77,6 +78,7 @@ class ScoringProject(ProjectFolder):
     Attributes:
         source: The table to score.
         sample: Its columns and random rows.
+        inputs: The models, and the project's rows. Without `data`, the rows are those of `sample`.
         uses_certified: Whether the job uses the cascade of the project's plan, instead of certifying one for the table.
         on_cluster: Whether the job runs on a Ray cluster.
         limits_rare_classes: Whether that certificate covers rare classes, as it does unless `each_class` is null.
@@ -126,14 +128,14 @@ class ScoringProject(ProjectFolder):
         load_rows = self.sample.infer_rows if self._infers_format else None
         ignores_labels = bool(options.columns) and file.data is not None and not file.is_label_free
         labeled = Inputs(project) if ignores_labels else None
-        self._inputs = Inputs(self, load_rows, self._no_classes_problem, labeled)
+        self.inputs = Inputs(self, load_rows, self._no_classes_problem, labeled)
 
     @cached_property
     def input_columns(self) -> tuple[str, ...]:
         """The table's columns that the models may read."""
         if self._infers_format:
             return self.sample.possible_features()
-        return self.sample.match_features(self._inputs.rows.features)
+        return self.sample.match_features(self.inputs.rows.features)
 
     def infer_schema(self, sample: Table) -> ItemSchema:
         """Work out how the table's rows become the models' inputs, given random rows with the `input_columns`.
@@ -141,11 +143,11 @@ class ScoringProject(ProjectFolder):
         Raises:
             InvalidInput: A part of the table lacks one of the inputs, or the models would get altered ones.
         """
-        features = self._inputs.rows.features if self._infers_format else self.input_columns
+        features = self.inputs.rows.features if self._infers_format else self.input_columns
         sample.check_columns(features)
 
-        pool = self._inputs.pool
-        check_inputs(self, self._inputs.rows, pool)
+        pool = self.inputs.pool
+        check_inputs(self, self.inputs.rows, pool)
 
         item_format = pool.model_dump_json(include={"classes", "input_shape", "input_dtype", "columns", "token_limits"})
         if self._infers_format:
@@ -157,11 +159,21 @@ class ScoringProject(ProjectFolder):
     def list_data(self) -> ProjectData:
         """Return the project's data together with the job's table, whose rows reach the workers only in calls."""
         tables = [] if self.source.is_remote else [self.source.path]
-        return ProjectData(self.folder, (*self._configured_data, *tables), self._inputs.rows)
+        return ProjectData(self.folder, (*self._configured_data, *tables), self.inputs.rows)
+
+    @property
+    def label_column(self) -> str | None:
+        """The table's column of true labels, if the table is the project's `data`."""
+        if not any(map(self._is_the_table, self._configured_data)):
+            return None
+
+        named = None if self.file.data is None else self.file.data.label
+        columns = self.source.reader.columns
+        return next((name for name in columns if name == named or (not named and name.lower() in CERTAIN)), None)
 
     def model_notes(self) -> list[Note]:
         """Return the notes about the models' inferred input options."""
-        return self._inputs.input_option_notes()
+        return self.inputs.input_option_notes()
 
     @property
     def id_columns(self) -> tuple[str, ...]:
@@ -189,11 +201,11 @@ class ScoringProject(ProjectFolder):
     @cached_property
     def prices(self) -> Prices:
         """The prices of `machines` and of the hosted models."""
-        return self.machines.model_copy(update={"apis": hosted_prices(self, self._inputs.pool)})
+        return self.machines.model_copy(update={"apis": hosted_prices(self, self.inputs.pool)})
 
     def profile_models(self, members: Iterable[Member], rows: NDArray[Any]) -> Profiles | None:
         """Time models on some rows, and return their profiles on `machines`, or None if all are hosted."""
-        pool = self._inputs.pool.model_copy(update={"members": tuple(members)})
+        pool = self.inputs.pool.model_copy(update={"members": tuple(members)})
         hardware = Hardware(self.prices, profiled=self.prices)
         versions = {member.name: fingerprint(member, self.folder) for member in pool.members}
 
@@ -243,9 +255,11 @@ class ScoringProject(ProjectFolder):
             return False
 
         # If `data` is the table itself, it is read only for labels, which name the classes.
-        is_the_table = (self.folder / file.data.file).resolve() == self.source.path.resolve()
         has_labels = file.promise is not None and not file.is_label_free
-        return has_labels or not is_the_table
+        return has_labels or not self._is_the_table(file.data.file)
+
+    def _is_the_table(self, path: str | Path) -> bool:
+        return (self.folder / path).resolve() == self.source.path.resolve()
 
     def _table_promise(self) -> Promise:
         """Return the guarantee for the table: `--differs`, or else the project's, with the reference model's name."""
@@ -288,7 +302,7 @@ class ScoringProject(ProjectFolder):
         rule = f"is needed, because {model} does not provide the names of its classes"
         remedy = "list them in the model's order: --classes first,second"
 
-        columns = self._inputs.rows.columns
+        columns = self.inputs.rows.columns
         if columns:
             types = few([f"{column.name} ({column.type})" for column in columns])
             rule += f", or fails on rows with the columns {types}"

@@ -8,27 +8,26 @@ from __future__ import annotations
 from collections.abc import Callable, Iterator
 from contextlib import ExitStack
 from dataclasses import replace
+from functools import partial
 
 import numpy as np
 
 from coe.deploy.services.project import ClassifierProject
-from coe.errors import CannotCertify, TooManyFailures, Unavailable
+from coe.errors import TooManyFailures, Unavailable
 from coe.ledger.report.jobs import Estimate, JobBill
-from coe.members.checks.batch_effects import check_batch_effects, may_depend_on_batch
 from coe.members.profiling.timing_sample import SAMPLE_ROWS
 from coe.project import job_records as records
+from coe.project.approval import Approved, ProjectPlan, approve
 from coe.project.cache import digest
 from coe.project.check.recall_text import plan_recall_losses, recall_warning
 from coe.project.folder import locked
-from coe.project.history import pin_notice
-from coe.project.refutation import live_evidence
 from coe.project.stages.long_texts import long_row_notes, uncertified_row_notes
-from coe.project.stages.prompted_models import reply_warnings
 from coe.scoring.batch_api import BatchApi
 from coe.scoring.jobs.backends import Backends
 from coe.scoring.jobs.consent import Consent
 from coe.scoring.jobs.execution import JobExecutor
 from coe.scoring.jobs.inputs import ScoreOptions, ScoringProject
+from coe.scoring.jobs.model_checks import check_job_models
 from coe.scoring.jobs.pilot import MIN_ROWS, Pilot, PilotRows
 from coe.scoring.jobs.planning import JobPlanner
 from coe.scoring.jobs.population import Population
@@ -63,13 +62,8 @@ def run_job(
     output.check_place()
     scoring = ScoringProject(project, source, options)
 
-    plan = None
-    if scoring.uses_certified:
-        with locked(project, "coe score"):  # the job itself writes only to its own files
-            plan = project.plan()
-            _refuse_undone_or_refuted(project, plan)
-            if plan.cascade != plan.cascade.unmonitored:
-                plan = project.stages.plans.unmonitored_plan()
+    approved = _approve_project_plan(project) if scoring.uses_certified else None
+    plan = None if approved is None else approved.plan
 
     project.progress(f"reading {source.name}", 0, 1)
     sample = PilotRows.read(scoring, options.seed)
@@ -79,8 +73,7 @@ def run_job(
     pool = _job_pool(project, sample.schema.pool, plan, reference, source.rows)
     long_rows = _long_row_notes(scoring, pool, sample)
     guarantee_notes = _guarantee_notes(project, plan, sample)
-    model_notes = (*scoring.model_notes(), *reply_warnings(scoring, pool, sample.shared.x))
-    notes = replace(notes, warnings=(*notes.warnings, *model_notes, *long_rows, *guarantee_notes))
+    notes = replace(notes, warnings=(*notes.warnings, *scoring.model_notes(), *long_rows, *guarantee_notes))
 
     with ExitStack() as stack:
         state = JobState(project, source, sample.schema, options.max_failed, stack)
@@ -95,8 +88,16 @@ def run_job(
         consent = Consent(
             source.name, runner.meter.budget, options.max_usd, lambda quote: is_confirmed(notes.add_to(quote))
         )
+        pilot = Pilot(backends, sample, consent)
+        check = partial(check_job_models, backends, pilot) if plan is None else project.stages.predictions.checked
+        supply = TierSupply(backends, pilot, check)
         try:
-            estimate = _run_steps(project, plan, backends, Pilot(backends, sample, consent), consent, output)
+            collect_abandoned_batches(backends)
+            checked = supply.prepare(None if plan is None else plan.cascade)
+            notes = replace(notes, warnings=(*notes.warnings, *checked.notes))
+
+            planner = JobPlanner(backends, pilot, Population(backends, pilot), options.deadline_s)
+            estimate = _run_steps(project, approved, JobExecutor(checked, planner, supply, consent), consent, output)
         except TooManyFailures:
             state.delete_failed_rows(backends.pool)
             raise
@@ -104,33 +105,35 @@ def run_job(
     return notes.add_to_bill(replace(records.bill_of(project, state.job), estimate=estimate))
 
 
+def _approve_project_plan(project: ClassifierProject) -> Approved[ProjectPlan]:
+    """Return the project's plan without its monitoring, which a job does not have."""
+    with locked(project, "coe score"):  # the job itself writes only to its own files
+        plan = project.plan()
+        if plan.cascade != plan.cascade.unmonitored:
+            plan = project.stages.plans.unmonitored_plan()
+        return approve(ProjectPlan(project, plan, project.stages.students.log), "job")
+
+
 def _run_steps(
     project: ClassifierProject,
-    plan: Plan | None,
-    backends: Backends,
-    pilot: Pilot,
+    approved: Approved[ProjectPlan] | None,
+    executor: JobExecutor,
     consent: Consent,
     output: ResultFile,
 ) -> Estimate:
-    """Take an open job to its output, or in a dry run to its estimate, and return that estimate."""
+    """Take a job from its pilot sample to its output, or in a dry run to its estimate, and return that estimate."""
+    planner = executor.planner
+    backends = planner.backends
     scoring = backends.project
+    plan = None if approved is None else approved.plan
     certified = None if plan is None else plan.cascade
 
-    collect_abandoned_batches(backends)
-
-    # Measure the models on the pilot sample.
-    supply = TierSupply(backends, pilot)
-    if plan is None and backends.state.is_new and backends.state.job.rows >= MIN_ROWS:
-        _check_reference(backends, pilot.sample)
-    supply.prepare(certified)
     if scoring.on_cluster and plan is None:
-        backends.profiles = scoring.profile_models(backends.pool.members, pilot.sample.shared.x[:SAMPLE_ROWS])
+        backends.profiles = scoring.profile_models(backends.pool.members, planner.pilot.sample.shared.x[:SAMPLE_ROWS])
     elif scoring.on_cluster:
         backends.profiles = project.profiles()
 
     # Choose the cascade, and plan its passes.
-    planner = JobPlanner(backends, pilot, Population(backends, pilot), backends.options.deadline_s)
-    executor = JobExecutor(planner, supply, consent)
     with backends.connect(to_run=False):
         job = executor.choose_cascade(certified)
         estimate = planner.estimate(job, backends.runner.meter.spent_usd)
@@ -148,25 +151,6 @@ def _run_steps(
     executor.write_result(output, scales, prefers_reference=plan is None)
     backends.state.clean_up()
     return estimate
-
-
-def _refuse_undone_or_refuted(project: ClassifierProject, plan: Plan) -> None:
-    """Refuse the project's cascade if a rollback has undone it, or if audits have refuted its certificate."""
-    remedy = "Until then, certify the table itself with --differs"
-    if notice := pin_notice(project.cache):
-        raise Unavailable(f"{notice}\n{remedy}")
-    if refutation := live_evidence(project, plan).refutation:
-        raise CannotCertify(f"{refutation}\n{remedy}")
-
-
-def _check_reference(backends: Backends, sample: PilotRows) -> None:
-    """Refuse a reference model that depends on its batch, since its batches will have only the escalated rows.
-
-    The other models need no test, because the certificate is about the outputs that they have really given.
-    """
-    reference = backends.pool.member(backends.state.job.reference)
-    if may_depend_on_batch(reference):
-        check_batch_effects(reference, backends.pool, backends.project.folder, sample.shared.x, skips_failures=True)
 
 
 def _long_row_notes(scoring: ScoringProject, pool: Pool, sample: PilotRows) -> Iterator[str]:

@@ -15,6 +15,7 @@ from __future__ import annotations
 import json
 import math
 import shutil
+from collections.abc import Callable
 from pathlib import Path
 
 import numpy as np
@@ -26,6 +27,7 @@ from coe.cascade.table_forecast import evidence_of, pooled_evidence
 from coe.errors import InvalidInput
 from coe.io.storage.atomic import write_text
 from coe.io.storage.permissions import private_folder
+from coe.members.checks.model_check import CheckedModels
 from coe.project.folder import ProjectFolder
 from coe.project.job_records import JOBS
 from coe.scoring.jobs.backends import Backends
@@ -47,32 +49,39 @@ _FOLDER_PLACEHOLDER = "{students}"
 class TierSupply:
     """Runs the pilot sample with the cheap models that a job may use, and keeps its certified tier for later jobs."""
 
-    def __init__(self, backends: Backends, pilot: Pilot) -> None:
+    def __init__(self, backends: Backends, pilot: Pilot, check_models: Callable[[], CheckedModels]) -> None:
         self._backends = backends
         self._pilot = pilot
+        self._check_models = check_models
         self._state = backends.state
         self._project = backends.project
         self._reference = backends.state.job.reference
         self._own_pool = backends.pool
 
-    def prepare(self, certified: Cascade | None) -> None:
-        """Add the cheap models to the backends' pool, and store the outputs from which the job is planned."""
+    def prepare(self, certified: Cascade | None) -> CheckedModels:
+        """Store the outputs from which the job is planned, check the models, and add the students to the pool."""
         for member in self._backends.pool.members:
             self._pilot.open_store(member)
 
         if certified is not None:
             self._prepare_certified(certified)
-            return
+            return self._check_models()
 
         if self._state.is_new:
             self._check_out()
-        if self._state.job.kept is None or not self._prepare_kept(self._state.job.kept):
-            self._prepare_new()
+        is_kept = self._state.job.kept is not None and self._prepare_kept(self._state.job.kept)
+        if not is_kept:
+            self._pilot.run(with_training_rows=True)
+
+        checked = self._check_models()
+        if not is_kept:
+            self._train_students()
 
         # A resumed job may have chosen a student that could not be trained this time.
         first_tier = self._state.job.first_tier
         if first_tier is not None and any(model not in self._state.stores for model in first_tier.members):
             self._state.reset_cascade()
+        return checked
 
     def keep(self, tier: FirstTier, guarantee: TableGuarantee, sample: IntArray, passing_index: int | None) -> None:
         """Keep a tier for later jobs if it has paid, with what its certification sample has shown.
@@ -119,8 +128,7 @@ class TierSupply:
         else:
             self._pilot.run(with_training_rows=False)
 
-    def _prepare_new(self) -> None:
-        self._pilot.run(with_training_rows=True)
+    def _train_students(self) -> None:
         if not len(self._pilot.sample.training):
             return
 

@@ -10,10 +10,10 @@ import pytest
 from hypothesis import given
 from hypothesis import strategies as st
 
+from coe import predict
 from coe.errors import CannotCertify, InvalidInput
 from coe.io.data.dataset import DataSet
 from coe.io.storage.files import read_predictions, write_predictions
-from coe.members.predict import predict
 from coe.members.recorded import PredictionOptions, import_predictions
 from coe.types import Cascade, Member, Pool, Tier
 from coe.types.tables import SPLITS, CountedOnce, PredictionTable

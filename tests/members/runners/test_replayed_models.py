@@ -10,9 +10,9 @@ from typing import Any
 import numpy as np
 import pytest
 
+from coe import predict
 from coe.errors import InvalidInput, Unavailable
 from coe.io.data.dataset import DataSet
-from coe.members.predict import predict
 from coe.members.profiling.hosted import profile_hosted
 from coe.types import ABSTAINED, MISSING_VOTE, ApiPrice, Member, Pool, Prices
 from coe.types.tables import PredictionTable

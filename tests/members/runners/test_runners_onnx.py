@@ -8,11 +8,11 @@ from typing import Any
 import numpy as np
 import pytest
 
+from coe import predict
 from coe.errors import InvalidInput
 from coe.io.data.dataset import DataSet, read_data
 from coe.members.base import make_runner
 from coe.members.code import fingerprint
-from coe.members.predict import predict
 from coe.types import Member, Pool
 
 pytest.importorskip("onnxruntime", reason="needs pip install '.[onnx]'")

@@ -15,6 +15,7 @@ from hypothesis import given
 from hypothesis import strategies as st
 from pydantic import ValidationError
 
+from coe import predict
 from coe.errors import InvalidInput, Unavailable
 from coe.io.data.dataset import content_hashes, read_data
 from coe.io.llm.reply_classes import class_reader
@@ -22,7 +23,7 @@ from coe.io.storage.files import read_predictions, write_predictions
 from coe.members import base, code
 from coe.members.base import Checked, make_runner
 from coe.members.fees import item_fees_usd
-from coe.members.predict import answered, predict
+from coe.members.predict import answered
 from coe.members.runners.openai_runner import OpenAIRunner
 from coe.members.shorthand import member_from
 from coe.types import ABSTAINED, MISSING_VOTE, Member, Pool, TokenPrice

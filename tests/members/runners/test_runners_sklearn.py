@@ -10,11 +10,12 @@ from typing import Any
 import numpy as np
 import pytest
 
+from coe import predict
 from coe.errors import InvalidInput
 from coe.io.data.dataset import read_data
 from coe.members.base import make_runner
 from coe.members.code import fingerprint
-from coe.members.predict import answered, predict
+from coe.members.predict import answered
 from coe.types import Member, Pool
 from coe.types.tables import PredictionTable
 
