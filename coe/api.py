@@ -27,6 +27,7 @@ if TYPE_CHECKING:
 
     from coe.deploy.user_application import Application
     from coe.ledger.report.types import Report
+    from coe.project.approval import Approved, ProjectPlan
     from coe.project.check.result import Check
     from coe.project.local_cascade import LocalCascade
     from coe.project.running import RunningService
@@ -55,8 +56,9 @@ def _reading[MethodT: Callable[..., Any]](method: MethodT) -> MethodT:
 
 
 @contextmanager
-def _addressing(project: ProjectFolder, name: str | None) -> Iterator[None]:
+def _addressing(project: Project, name: str | None) -> Iterator[None]:
     """Make one call apply to the application of a name. Later calls return to the default one."""
+    project._approved = None  # the call may bring a pin or audits, which `predict` must consider
     try:
         with naming_application(name):
             recall_service(project)
@@ -105,6 +107,7 @@ class Project(ClassifierProject):
         self._file_path = Path(folder).absolute() / FILE
         self._file_version = file_version(self._file_path)
         self._stages: Stages | None = None
+        self._approved: Approved[ProjectPlan] | None = None
         self._local_cascade: LocalCascade | None = None
         super().__init__(folder, progress, go_on)
 
@@ -112,6 +115,7 @@ class Project(ClassifierProject):
         """Unpickle a project. Its state may lack some attributes, and have `file` instead of `_file`."""
         self._reloads = False
         self._stages = None
+        self._approved = None
         self._local_cascade = None
         if "file" in state:
             self._file: ProjectFile = state["file"]
@@ -278,7 +282,8 @@ class Project(ClassifierProject):
         """Classify items with the certified cascade, in this process and without Ray.
 
         The answers are those of the service. Nothing is audited or billed. If the data is absent, the plan is the one
-        that the last `check` or `plan` stored in `.coe`.
+        that the last `check` or `plan` stored in `.coe`. Audits and rollbacks are considered at the first call,
+        and again after `check`, `up` or `report`.
 
         Args:
             items: A list, array, tensor or DataFrame with one input per item. For models with several inputs, also a
@@ -293,20 +298,26 @@ class Project(ClassifierProject):
 
         Raises:
             InvalidInput: An item is invalid, or `go_on` does not approve the calls to a hosted model.
-            CannotCertify: The cascade in `coe.yaml` fails certification.
+            CannotCertify: The cascade in `coe.yaml` fails certification, or live evidence refutes it.
+            Unavailable: A rollback has pinned the service to another release.
         """
+        from coe.project.approval import ProjectPlan, approve
         from coe.project.label_types import to_labels
         from coe.project.local_cascade import LocalCascade
 
-        def find_plan() -> tuple[Plan, tuple[str, ...]]:
+        def find_plan() -> tuple[ProjectPlan, tuple[str, ...]]:
             if missing_data(self):
                 record = recorded_deployment(self)
-                return record.plan, record.features
-            return self.certified_plan(is_brief=True), self.features
+                return ProjectPlan(self, record.plan), record.features
+            return ProjectPlan(self, self.certified_plan(is_brief=True), self.stages.students.log), self.features
 
         # Only the first call may have to make the plan, so later ones save the time to inspect `.coe`.
         is_first = self._local_cascade is None
-        plan, features = run_as_reader(self, "Project.predict", find_plan) if is_first else find_plan()
+        source, features = run_as_reader(self, "Project.predict", find_plan) if is_first else find_plan()
+        plan = source.plan
+
+        if self._approved is None or self._approved.plan != plan:
+            self._approved = approve(source)
 
         if self._local_cascade is None or self._local_cascade.plan != plan:
             paid = [p.member for p in plan.placements if p.api is not None and not p.calls_deployment]
@@ -315,7 +326,7 @@ class Project(ClassifierProject):
             if (paid or live) and not (self.go_on and self.go_on(f"Send {requests} whenever predict is called?")):
                 remedy = "approve them: coe.open(folder, go_on=lambda question: True)"
                 raise InvalidInput(Problem("predict", f"would send {requests}", remedy=remedy))
-            self._local_cascade = LocalCascade(plan, self.folder, features)
+            self._local_cascade = LocalCascade(self._approved, features)
 
         names = self._local_cascade.predict(items, details=details)
         label_type = None if self.file.data is None else self.file.data.label_type

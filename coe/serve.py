@@ -39,9 +39,12 @@ from coe.deploy.run_command import ForegroundApplication, RunCommand, current_co
 from coe.deploy.services.foreground import record_foreground
 from coe.deploy.services.identity import Identity, Intent
 from coe.deploy.services.other_applications import announce_start, announce_update, warn_of_second_fleet
+from coe.deploy.services.registry import find_entry
 from coe.deploy.services.resolution import identify_plan
+from coe.deploy.services.service_record import history_on_head
 from coe.deploy.user_application import target_application
 from coe.errors import CoeError, Command, InvalidInput, Problem, Unavailable
+from coe.project.approval import Approved, approve
 from coe.project.folder import ProjectFolder
 from coe.project.running import without_http
 from coe.project.services import naming_application
@@ -52,6 +55,7 @@ from coe.serving.cluster.local_cluster import default_address
 from coe.serving.cluster.node_groups import FOLDER, TOKENS, TOKENS_THERE
 from coe.serving.cluster.package import MAX_BYTES, USE_BUCKET, is_too_large, upload_readable
 from coe.serving.cluster.served_plans import is_ready_with
+from coe.types import Plan
 
 if TYPE_CHECKING:
     from coe.deploy.up.deployment import Deployment
@@ -101,6 +105,19 @@ class PlannedArgs(CascadeArgs):
         return {**written, **values, "folder": folder}
 
 
+@dataclasses.dataclass(frozen=True)
+class _SavedPlan:
+    """The `PlanSource` of a cluster folder. Its project's evidence was considered when it was written."""
+
+    args: PlannedArgs
+    project: None = None
+    log: None = None
+
+    @property
+    def plan(self) -> Plan:
+        return self.args.plan
+
+
 def app(args: ProjectArgs) -> Application:
     """Build a project's application: certify its cascade, plan the placement, and match it to the cluster's nodes."""
     with _one_line_errors():
@@ -120,13 +137,13 @@ def planned(args: PlannedArgs) -> Application:
     with _one_line_errors():
         capabilities.require_working_serve()
         if (entry := config_updates.find_entry("planned", args)) is not None:
-            blueprint = _build_on_head(partial(_build_plan, args))
+            blueprint = _build_on_head(partial(_build_plan, _approve_saved(args, entry.name)))
             config_updates.check_entry(blueprint, entry)
             return config_updates.finish_build(config_updates.prepare_update(blueprint, entry, _notify))
 
         if (command := current_command("planned")) is not None:
             _run_plan(command)
-        return _build_plan(args).application()
+        return _build_plan(_approve_saved(args, target_application())).application()
 
 
 def _deploying(
@@ -200,8 +217,15 @@ def _join_proxy(blueprint: Blueprint) -> None:
         blueprint.check_proxy(proxy)
 
 
-def _build_plan(args: PlannedArgs) -> Blueprint:
+def _approve_saved(args: PlannedArgs, application: str | None) -> Approved[_SavedPlan]:
+    """Approve a saved plan against the head node's record of the application that it would update."""
+    entry = find_entry(args.plan.name, application or args.plan.name) if ray.is_initialized() else None
+    return approve(_SavedPlan(args), "service", history_on_head(entry, _notify))
+
+
+def _build_plan(approved: Approved[_SavedPlan]) -> Blueprint:
     """Match a saved plan to the cluster's nodes, and upload its models."""
+    args = approved.source.args
     capabilities.warn_of_public_apis(_notify)
     matching = places_for(args)
     check_nodes(matching, _notify, waits=_waits_for_nodes(args))
@@ -252,10 +276,11 @@ def _run_plan(command: RunCommand) -> NoReturn:
         if not ray.is_initialized():
             _connect_or_start_ray()
 
-        blueprint = dataclasses.replace(
-            _build_plan(args), config=config, name=entry["name"], route_prefix=entry["route_prefix"]
-        )
         identity = identify_plan(args.plan.name, entry["name"], command.name, _intent_of(command))
+        approved = _approve_saved(args, identity.service.application)
+        blueprint = dataclasses.replace(
+            _build_plan(approved), config=config, name=entry["name"], route_prefix=entry["route_prefix"]
+        )
         mount = _mount(command, blueprint, identity, replace=args.replace)
 
         announce_update(identity, _notify)

@@ -88,7 +88,7 @@ class Classifiers(ProjectKind):
             what = "the cascade in coe.yaml" if check.is_written else "this cascade"
             failure = CannotCertify(f"{what} is not certified, so `coe up` and `serve run` will not deploy it")
         elif check.refutation and is_unguarded(self.project.file, check.plan):
-            failure = CannotCertify("audits refute the certificate, so `coe up` and `serve run` will not deploy it")
+            failure = CannotCertify("live traffic refutes the certificate, so no command will use this plan")
 
         if as_json:
             return Output(verbatim=json_text(check.as_dict()), notes=notes, failure=failure)

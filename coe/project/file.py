@@ -227,7 +227,7 @@ class ServiceSettings(FrozenModel):
     self_check: bool | Literal["rows"] = True
     """Each new replica answers up to 32 inputs, and does not start if it changes confident answers. The inputs are rows
     of the data, but synthetic in cluster folders, images and buckets, unless this is `rows`. They are always synthetic
-    if `.coeignore` names the data.
+    if `.coeignore` names the data. A cluster folder needs `rows` or `false` if a model was never compared with its log.
     """
     host: str = "127.0.0.1"
     """Address to listen on. `0.0.0.0` requires tokens, and is the default for a cluster with several routers."""

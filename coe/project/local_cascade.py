@@ -5,7 +5,6 @@ from __future__ import annotations
 import itertools
 from collections.abc import Mapping, Sequence
 from functools import partial
-from pathlib import Path
 from typing import Any
 
 import numpy as np
@@ -19,10 +18,11 @@ from coe.io.data.records import RecordReader
 from coe.members.base import Batch, Checked, make_runner
 from coe.members.predict import BATCH_SIZE, answered
 from coe.members.token_limits import LengthGuard
+from coe.project.approval import Approved, ProjectPlan
 from coe.router.certified_length import certified_length, skips_early_tiers
 from coe.serving.http.handle_api import list_entries, parse_entries
 from coe.serving.http.truncation import reject_long_texts
-from coe.types import MISSING_VOTE, IntArray, Plan
+from coe.types import MISSING_VOTE, IntArray
 from coe.types.label_sets import label_sets, set_name
 from coe.types.records import Answer
 
@@ -31,14 +31,13 @@ class LocalCascade:
     """A cascade whose models are loaded when a query first reaches them.
 
     Args:
-        plan: The plan.
-        folder: The project folder.
+        approved: The plan, with its project.
         features: The names of the numeric columns in the models' order, if the data has names.
     """
 
-    def __init__(self, plan: Plan, folder: Path, features: Sequence[str]) -> None:
-        self.plan = plan
-        self._folder = folder
+    def __init__(self, approved: Approved[ProjectPlan], features: Sequence[str]) -> None:
+        self.plan = approved.plan
+        self._folder = approved.source.project.folder
         self._features = features
         self._runners: dict[str, Checked] = {}
 

@@ -16,10 +16,10 @@ from hypothesis.stateful import RuleBasedStateMachine, initialize, invariant, ru
 
 import coe
 from coe.cli.main import INTERRUPTED
-from coe.errors import CannotCertify, InvalidInput, Stale
+from coe.errors import CannotCertify, InvalidInput, Stale, Unavailable
 from coe.members.code import check_unchanged
 from coe.project.draft import DraftCache
-from coe.project.history import read_history
+from coe.project.history import pin_notice, read_history
 from coe.project.stages import cascades
 from coe.project.store_entries import ENTRIES, entry_of
 from coe.types.billing import DAY_S
@@ -324,6 +324,9 @@ class Life(RuleBasedStateMachine):
             answers = project.predict(texts(50, seed=0)).tolist()
         except (CannotCertify, Stale) as error:
             return type(error)
+        except Unavailable:
+            assert pin_notice(project.cache)
+            return run(folder, "report", "--all", "--json").json()
 
         plan = project._local_cascade.plan
         bills = run(folder, "report", "--all", "--json").json()

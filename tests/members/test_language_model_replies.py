@@ -239,7 +239,10 @@ def test_a_logged_quantized_checkpoint_is_planned_and_cluster_files_name_its_pac
     write_quantized(tmp_path / "large")
     monkeypatch.setattr(TransformersRunner, "is_too_large", lambda _: True)
     classes = {"safe": "film", "unsafe": "card"}
-    project = open_project(tmp_path, classes, {"answers": "verdict"}, machines=["aws/g6.xlarge"])
+    open_project(tmp_path, classes, {"answers": "verdict"}, machines=["aws/g6.xlarge"])
+    settings = tmp_path / "coe.yaml"
+    settings.write_text(json.dumps(json.loads(settings.read_text()) | {"service": {"self_check": "rows"}}))
+    project = coe.open(tmp_path)
 
     assert "quantized_checkpoint" in [note.code for note in project.check().notes]
     notes = write_cluster_files(project, tmp_path / "cluster")

@@ -324,7 +324,7 @@ def test_failed_requests_do_not_refute_a_log(tmp_path):
 
 @pytest.mark.slow
 def test_cluster_files_install_the_server_apart_from_coe(tmp_path):
-    project = on_gpus(tmp_path / "project", service={"access": {"anyone": True}})
+    project = on_gpus(tmp_path / "project", service={"access": {"anyone": True}, "self_check": "rows"})
     assert any("requirements.txt" in note for note in write_cluster_files(project, tmp_path / "without"))
 
     (project.folder / "requirements.txt").write_text("vllm==0.32.0\n")

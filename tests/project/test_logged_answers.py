@@ -44,6 +44,10 @@ try:
         project.up(local=True)
     assert "self_check" not in str(refusal.value)
 
+    with pytest.raises(coe.InvalidInput, match="must be a log of large.*delete .*log-comparison.json"):
+        coe.open(".").check()
+    pathlib.Path(".coe/log-comparison.json").unlink()
+
     # Without a self-check the replica starts, and the command compares it.
     path = pathlib.Path("coe.yaml")
     path.write_text(path.read_text().replace("service:", "service:\\n  self_check: false"))

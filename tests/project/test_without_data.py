@@ -16,6 +16,7 @@ from coe.deploy.up.target_nodes import Target
 from coe.io.storage import files
 from coe.members import code_pickles
 from coe.opening import kind_of
+from coe.project.approval import approve
 from coe.serving.cluster.nodes import AnyNode
 from tests.journeys.commands import attempt
 from tests.journeys.measurements import fixed_measurements
@@ -72,9 +73,9 @@ def edit(folder, **keys):
 
 
 def build(project, notify=print):
-    source = deployable(project)
-    target = Target(source.plan, AnyNode(), is_local=True)
-    return deployment.package(source, target, Entrance("test", reads_local_files=True), None, notify).blueprint
+    approved = approve(deployable(project), "service")
+    target = Target(approved.plan, AnyNode(), is_local=True)
+    return deployment.package(approved, target, Entrance("test", reads_local_files=True), None, notify).blueprint
 
 
 def test_predict_gives_the_same_answers(shop, node):

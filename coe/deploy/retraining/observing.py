@@ -130,7 +130,7 @@ def _awaited_load(project: ProjectFolder) -> str:
 def _awaits_new_rows(project: ProjectFolder, stages: Stages, served: Plan) -> bool:
     """Return whether audits refute the served certificate, and the project still has the rows behind it.
 
-    A new plan could then move to another cascade of those rows, whose certificate no audit has refuted yet.
+    No plan on those rows is approved then, so the check goes on describing the served one.
     """
     sample = stages.predictions.table().split(CERTIFICATION_SPLIT)
     return is_certified_on(served.cascade.unmonitored, sample) and bool(live_evidence(project, served).refutation)

@@ -33,13 +33,14 @@ from coe.types import Plan
 
 if TYPE_CHECKING:
     from coe.deploy.services.project import ClassifierProject
+    from coe.project.stages.logged_reference import LoggedReference
 
 log = logging.getLogger("coe")
 
 
 @dataclass(frozen=True)
 class Deployable:
-    """Everything that a deployment reads. It is a `ModelFiles`.
+    """Everything that a deployment reads. It is a `ModelFiles` and a `PlanSource`.
 
     Attributes:
         project: The project whose service it is.
@@ -65,6 +66,11 @@ class Deployable:
     def plan(self) -> Plan:
         """The plan, before it is fitted to any nodes."""
         return self.record.plan
+
+    @property
+    def log(self) -> LoggedReference | None:
+        """The reference model's log, if there is one and its rows are at hand."""
+        return None if self.results is None else self.results.stages.students.log
 
     @property
     def cache(self) -> ProjectCache:

@@ -60,6 +60,18 @@ def read_head_index(project: str) -> ServiceIndex:
         return ServiceIndex()
 
 
+def find_entry(project: str, application: str) -> Service | None:
+    """Return an application's entry on the connected cluster, for a command that has no project folder."""
+    service = Service(project=project, application=application, cluster=head_node.address())
+    known = known_services(read_head_index(project), service.cluster)
+    return _find_on_head(Identity(service), known, Intent())
+
+
+def known_services(index: ServiceIndex, cluster: str) -> list[Service]:
+    """Return the entries that may mean a service of this cluster. Several clusters may share a home folder."""
+    return [entry for entry in index.services if entry.cluster == cluster or not is_reachable(entry.cluster)]
+
+
 def look_up(
     project: ProjectFolder, identity: Identity, index: ServiceIndex, known: list[Service], intent: Intent
 ) -> Identity:

@@ -15,7 +15,7 @@ from coe.deploy import head_node
 from coe.deploy.flow import RAY_DEFAULT_NAME
 from coe.deploy.services.identity import Identity, Intent
 from coe.deploy.services.recognition import Match, Recognizer
-from coe.deploy.services.registry import look_up, read_head_index
+from coe.deploy.services.registry import known_services, look_up, read_head_index
 from coe.errors import InvalidInput, Problem, command_application
 from coe.io.storage.proposed_keys import Keys
 from coe.project.file import FILE
@@ -29,7 +29,6 @@ from coe.project.services import (
 )
 from coe.serving.cluster import local_cluster, served_plans
 from coe.serving.cluster.applications import Served
-from coe.serving.cluster.reachability import is_reachable
 
 log = logging.getLogger("coe")
 
@@ -53,7 +52,7 @@ def resolve_service(project: ProjectFolder, intent: Intent) -> Identity:
 
     index = read_head_index(project_name) if has_index else ServiceIndex()
     indexed = _indexed_applications(project_name, applications, matches)
-    known = [entry for entry in index.services if entry.cluster == cluster or not is_reachable(entry.cluster)]
+    known = known_services(index, cluster)
     name = command_application.get() or _choose_application(
         project, project_name, ours, applications, indexed, known, intent
     )
@@ -77,7 +76,7 @@ def resolve_service(project: ProjectFolder, intent: Intent) -> Identity:
 
 
 def identify_plan(project: str, default_name: str, name: str | None, intent: Intent) -> Identity:
-    """Return the service of a saved plan, which has no project folder and no record. `name` is that of `--name`."""
+    """Return the service of a saved plan, which has no project folder. `name` is that of `--name`."""
     applications = served_plans.served_applications()
     ours = {key: app for key, app in applications.items() if app.plan is not None and app.plan["name"] == project}
     name = name or (_choose_among(ours, project, intent) if ours else default_name)

@@ -346,6 +346,19 @@ def _locked_head(
                 return
 
 
+def history_on_head(service: Service | None, notify: Notify) -> History:
+    """Return a service's releases on the connected cluster, given its entry there. It takes no lock."""
+    from coe.deploy import head_node  # imports Ray
+
+    if service is not None:
+        path = f"{service.record_folder}/{DOCUMENT}"
+        try:
+            return _parse(head_node.read_file(path), path).history
+        except (OSError, ValueError, CoeError) as error:
+            notify(_warning("read on the head node", error))
+    return History(is_local=False)
+
+
 def _service_address(project: ProjectFolder) -> str | None:
     follow_environment(project)
     state = running(project)

@@ -15,7 +15,7 @@ from dataclasses import dataclass, replace
 from functools import partial
 
 from coe.deploy.bound_updates import bound_application
-from coe.deploy.services.deployable import deployable
+from coe.deploy.services.deployable import Deployable, deployable
 from coe.deploy.services.identity import Intent
 from coe.deploy.services.project import ClassifierProject
 from coe.deploy.services.resolution import resolve_service
@@ -25,6 +25,7 @@ from coe.deploy.up.entrance import Entrance, builder_entrance
 from coe.deploy.up.replanned import plan_to_deploy
 from coe.deploy.up.target_nodes import Target
 from coe.deploy.up.this_machine import plan_for_new_nodes
+from coe.deploy.up.verification import storing_refuted_log
 from coe.deploy.user_application import (
     Application,
     config_placeholder,
@@ -35,16 +36,15 @@ from coe.deploy.user_application import (
 )
 from coe.errors import Unavailable
 from coe.members.devices import local_hardware
+from coe.project.approval import Approved, approve
 from coe.project.folder import locked
 from coe.project.history import read_history
-from coe.project.refutation import refuse_refuted
 from coe.project.services import naming_application
 from coe.serving.cluster.capabilities import require_working_serve
 from coe.serving.cluster.connection import connected, is_autoscaled
 from coe.serving.cluster.deployment_names import SEPARATOR
 from coe.serving.cluster.nodes import AnyNode
 from coe.serving.cluster.private_api import application_being_built
-from coe.types import Plan
 
 
 def bind(project: ClassifierProject, *, local: bool | None, wait_for_nodes: bool, prefix_names: bool) -> Application:
@@ -102,10 +102,9 @@ def _package_for_cluster(project: ClassifierProject, entrance: Entrance, intent:
 
         assert record.identity is not None
         source = plan_to_deploy(project, entrance, record, _notify)
-        if not is_replica():
-            _refuse_undone_or_refuted(project, entrance, source.plan)
+        approved = _approve(source, entrance)
 
-        packaged = package(source, fit(source, entrance, _notify), entrance, record.identity, _notify)
+        packaged = package(approved, fit(source, entrance, _notify), entrance, record.identity, _notify)
         return packaged, record.identity.service.application
 
 
@@ -113,21 +112,19 @@ def _package_before_ray_starts(project: ClassifierProject, entrance: Entrance) -
     """Package the plan for the single node that `serve.run` is about to start."""
     project.cache.service = None
     source = deployable(project)
-    _refuse_undone_or_refuted(project, entrance, source.plan)
+    approved = _approve(source, entrance)
     if len(local_hardware.hardware().gpus) > 1:
         raise Unavailable("this machine has several GPU types, which need one Ray node each; start them before bind")
 
     plan = plan_for_new_nodes(source, _notify).model_copy(update={"standbys": ()})
-    return package(source, Target(plan, AnyNode(), is_local=True), entrance, None, _notify)
+    return package(approved, Target(plan, AnyNode(), is_local=True), entrance, None, _notify)
 
 
-def _refuse_undone_or_refuted(project: ClassifierProject, entrance: Entrance, plan: Plan) -> None:
+def _approve(source: Deployable, entrance: Entrance) -> Approved[Deployable]:
     """The user's replicas bind the project's own plan again, so a pinned release cannot take its place."""
-    history = read_history(project.cache, is_local=entrance.is_local)
-    if history.pinned is not None:
-        raise Unavailable(history.pin_notice)
-
-    refuse_refuted(project, plan)
+    if is_replica():
+        return approve(source, "replica")
+    return approve(source, "service", read_history(source.cache, is_local=entrance.is_local))
 
 
 @dataclass(frozen=True)
@@ -141,7 +138,7 @@ class _BoundDeployment:
 
     @contextmanager
     def submitting(self, application: str) -> Iterator[None]:
-        with self._locked(application, announces=True) as record:
+        with self._locked(application, announces=True) as record, storing_refuted_log(self.packaged.source):
             deployment = Deployment(self.packaged, record, _notify)
             deployment.begin()
             yield

@@ -12,7 +12,7 @@ from typing import TYPE_CHECKING
 import numpy as np
 
 from coe.deploy.services.deployable import Deployable
-from coe.deploy.up.sample_origin import choose_origin
+from coe.deploy.up.sample_origin import choose_origin, may_publish_rows
 from coe.io.data.dataset import content_hashes
 from coe.io.data.image_metadata import without_metadata
 from coe.io.data.images import BadPicture
@@ -72,6 +72,13 @@ def sample_files(source: Deployable, plan: Plan, notify: Notify, *, is_written: 
         notify(f"self-check: skipped for nondeterministic models{also}: {', '.join(skipped)}")
 
     return _by_deployment(placements, {sample_file(name): text for name, text in texts.items() if text}, origin)
+
+
+def can_check_log(source: Deployable) -> bool:
+    """Return whether, with `self_check: rows`, the replicas of a cluster folder would compare a logged model."""
+    is_in_image = (source.file.service.code or "").startswith(IN_IMAGE)
+    has_replicas = any(member.logged and _can_check_itself(member) for member in source.plan.pool.members)
+    return has_replicas and not is_in_image and may_publish_rows(source)
 
 
 def _by_deployment(placements: Sequence[Placement], texts: Mapping[str, str], origin: Origin) -> Samples:

@@ -1,8 +1,8 @@
-"""The one sequence that deploys a project of classifiers: fit, package, submit, verify, record.
+"""The one sequence that deploys a project of classifiers: approve, fit, package, submit, verify, record.
 
 `coe up`, `serve run`, `serve deploy` and `Project.bind` each get a `Deployment`, and submit it in their own way:
 
-    with deploying(project, entrance, notify) as deployment:    # locks the service, fits and packages
+    with deploying(project, entrance, notify) as deployment:    # locks the service, approves, fits and packages
         deployment.begin(route_prefix)
         ...                                                     # submits `deployment.blueprint`
         deployment.finish(application)                          # verifies and records
@@ -48,6 +48,7 @@ from coe.deploy.up.verification import verify_service
 from coe.errors import Unavailable, command_application
 from coe.members.checks.self_check import Samples
 from coe.members.code import unload_modules
+from coe.project.approval import Approved
 from coe.project.check.plan_text import plan_summary
 from coe.project.code_packages import packages
 from coe.project.folder import Notify, ProjectFolder, locked
@@ -98,9 +99,9 @@ def deploying(project: ClassifierProject, entrance: Entrance, notify: Notify) ->
 
     with (
         locked_service(project, entrance, notify) as record,
-        release_to_deploy(project, entrance, None, record, notify) as (source, restored),
+        release_to_deploy(project, entrance, None, record, notify) as (approved, restored),
     ):
-        packaged = package(source, fit(source, entrance, notify), entrance, record.identity, notify)
+        packaged = package(approved, fit(approved.source, entrance, notify), entrance, record.identity, notify)
         yield Deployment(packaged, record, notify, restored)
 
 
@@ -162,9 +163,10 @@ def fit(source: Deployable, entrance: Entrance, notify: Notify) -> Target:
 
 
 def package(
-    source: Deployable, target: Target, entrance: Entrance, identity: Identity | None, notify: Notify
+    approved: Approved[Deployable], target: Target, entrance: Entrance, identity: Identity | None, notify: Notify
 ) -> PackagedPlan:
     """Put a plan's files where its nodes can read them, and build its Serve config."""
+    source = approved.source
     plan = target.plan
     settings = source.file.service
     where: Where = "local" if target.is_local else "cluster"

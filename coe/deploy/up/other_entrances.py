@@ -57,9 +57,9 @@ def switch_in_place(
         )
         with (
             locked_service(project, entrance, notify) as record,
-            release_to_deploy(project, entrance, switch, record, notify) as (source, restored),
+            release_to_deploy(project, entrance, switch, record, notify) as (approved, restored),
         ):
-            packaged = package(source, fit(source, entrance, notify), entrance, record.identity, notify)
+            packaged = package(approved, fit(approved.source, entrance, notify), entrance, record.identity, notify)
             if not is_bound:
                 packaged.blueprint.check_proxy(proxy_of(applications.serve_details()))
 

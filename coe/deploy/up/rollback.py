@@ -17,12 +17,13 @@ from coe.deploy.services.service_record import SharedRecord
 from coe.deploy.up.entrance import Entrance
 from coe.deploy.up.kept_release import has_files_in_image, restored_release
 from coe.deploy.up.replanned import plan_to_deploy, served_plan
+from coe.deploy.up.verification import storing_refuted_log
 from coe.errors import InvalidInput, Problem
+from coe.project.approval import Approved, approve
 from coe.project.file import FILE
 from coe.project.folder import Notify, ProjectFolder, location
 from coe.project.history import SAMPLES, SOURCES, History, Release, read_history
 from coe.project.kind import Switch
-from coe.project.refutation import live_evidence, refuse_refuted
 from coe.project.release_files import STORE, stored_path
 
 log = logging.getLogger("coe")
@@ -33,18 +34,19 @@ MAX_NAMES = 3
 @contextmanager
 def release_to_deploy(
     project: ClassifierProject, entrance: Entrance, switch: Switch | None, record: SharedRecord, notify: Notify
-) -> Iterator[tuple[Deployable, Release | None]]:
+) -> Iterator[tuple[Approved[Deployable], Release | None]]:
     """Yield the project's own plan, or a kept release with its entry in the history if there is a rollback or a pin.
 
     Raises:
         InvalidInput: There is no such release, or something that it needs is gone or has changed.
-        CannotCertify: Audits have refuted the certificate of the project's plan.
+        CoeError: The project's plan is not approved; see `approve`.
     """
     history = read_history(project.cache, is_local=entrance.is_local)
     if switch == "resume" or (switch is None and history.pinned is None):
         source = plan_to_deploy(project, entrance, record, notify)
-        refuse_refuted(project, source.plan)
-        yield source, None
+        approved = approve(source, "service", history.without_pin() if switch == "resume" else history)
+        with storing_refuted_log(source):
+            yield approved, None
         return
 
     _refuse_files_in_image(project, history)
@@ -57,10 +59,7 @@ def release_to_deploy(
         log.warning("release %d does not record its application, so it may have run as %s", release.number, others)
 
     with restored_release(project, _with_available_files(project, history, release, record)) as source:
-        evidence = live_evidence(project, source.plan)
-        if doubt := evidence.refutation or evidence.warning:
-            log.warning("release %d: %s", release.number, doubt)
-        yield source, release
+        yield approve(source, "kept_release"), release
 
     # Python callers get no notes, but must learn that their changes were not deployed.
     notice = read_history(project.cache, is_local=entrance.is_local).pin_notice

@@ -13,21 +13,30 @@ def choose_origin(source: Deployable, *, is_written: bool = False) -> tuple[Orig
 
     With `is_written`, they go into a cluster folder, from which images are built.
     """
-    data = source.data
-    if _ignores_samples(source):
-        return "synthetic", f"{IGNORE} excludes {FOLDER}"
-    if data.withheld_reason:
-        return "synthetic", data.withheld_reason
-    if data.missing:
-        return "synthetic", f"{data.missing} is not on this machine"
-    if _is_from_another_clone(source):
-        return "synthetic", "another clone has this release's rows"
+    if reason := _reason_for_no_rows(source):
+        return "synthetic", reason
 
     settings = source.file.service
     is_published = is_written or settings.code is not None or settings.image is not None
     if is_published and settings.self_check != "rows":
         return "synthetic", "others may read an image or a bucket; for real rows, write `service: {self_check: rows}`"
-    return "data" if are_public(data.row_files) else "private data", ""
+    return "data" if are_public(source.data.row_files) else "private data", ""
+
+
+def may_publish_rows(source: Deployable) -> bool:
+    """Return whether `self_check: rows` would put rows of the data into a cluster folder."""
+    return not _reason_for_no_rows(source)
+
+
+def _reason_for_no_rows(source: Deployable) -> str:
+    data = source.data
+    if _ignores_samples(source):
+        return f"{IGNORE} excludes {FOLDER}"
+    if data.withheld_reason:
+        return data.withheld_reason
+    if data.missing:
+        return f"{data.missing} is not on this machine"
+    return "another clone has this release's rows" if _is_from_another_clone(source) else ""
 
 
 def keeps_deployed_rows(source: Deployable) -> bool:

@@ -11,7 +11,7 @@ from coe.deploy.build import serve_config
 from coe.deploy.package_reuse import content_digests
 from coe.deploy.services.cluster_files import refuse_own_folder, write_files
 from coe.deploy.services.deployable import Deployable, with_results
-from coe.deploy.up.check_samples import sample_files
+from coe.deploy.up.check_samples import can_check_log, sample_files
 from coe.deploy.up.deployed_project import report_settings
 from coe.deploy.up.sample_origin import keeps_deployed_rows
 from coe.errors import InvalidInput, Problem
@@ -21,11 +21,11 @@ from coe.members.hub.source import Source
 from coe.members.remote import is_uri
 from coe.members.server_entry import server_of
 from coe.members.servers.command import Command
+from coe.project.approval import Approved, approve
 from coe.project.check.scaling_notes import ceiling_notes, deployment_notes
 from coe.project.code_packages import not_served, travelling
 from coe.project.file import FILE
 from coe.project.offers import named_offers
-from coe.project.refutation import refuse_refuted
 from coe.project.running import Where
 from coe.project.services import Service, on_nodes
 from coe.project.store_entries import LEDGER
@@ -131,8 +131,15 @@ def write_cluster_files(project: ClassifierProject, folder: Path, trial: Offer |
     """Write the files that launch the plan's nodes and serve it, and return notes for the user."""
     refuse_own_folder(project, folder)
     source = with_results(project, project.deployment_record(project.plan()))
-    plan = source.plan
-    refuse_refuted(project, plan)
+    approved = approve(source, "files_with_rows" if can_check_log(source) else "files")
+    return _write_approved(approved, project, folder, trial)
+
+
+def _write_approved(
+    approved: Approved[Deployable], project: ClassifierProject, folder: Path, trial: Offer | None
+) -> tuple[str, ...]:
+    source = approved.source
+    plan = approved.plan
     if trial is not None and not any(offer.accelerators_per_node for offer in plan.offers):
         rule = "needs a plan with GPUs, because the nodes' image has no GPU packages otherwise"
         raise InvalidInput(Problem("--trial", rule, trial.node_type, "put a model on that type under `placement`"))

@@ -156,8 +156,8 @@ def _deploy_to_cluster(
     notify: Notify,
 ) -> RunningService:
     if address is None:
-        with release_to_deploy(project, entrance, switch, SharedRecord(project), notify) as (source, _):
-            raise Unavailable(no_cluster({node.node_type: node.count for node in source.plan.nodes}))
+        with release_to_deploy(project, entrance, switch, SharedRecord(project), notify) as (approved, _):
+            raise Unavailable(no_cluster({node.node_type: node.count for node in approved.plan.nodes}))
 
     # Planning may read the ledger of another cluster, and its errors come first. Only a fresh clone needs the record.
     has_own_plan = switch is None and not missing_data(project) and not pin_notice(project.cache)
@@ -173,9 +173,9 @@ def _deploy_to_cluster(
             raise
 
         record = stack.enter_context(locked_service(project, entrance, notify))
-        source, restored = stack.enter_context(release_to_deploy(project, entrance, switch, record, notify))
+        approved, restored = stack.enter_context(release_to_deploy(project, entrance, switch, record, notify))
 
-        packaged = package(source, fit(source, entrance, notify), entrance, record.identity, notify)
+        packaged = package(approved, fit(approved.source, entrance, notify), entrance, record.identity, notify)
         return _submit(
             Deployment(packaged, record, notify, restored), address, "cluster", replace=replace, notify=notify
         )
@@ -194,8 +194,9 @@ def _deploy_here(
 
     with (
         locked_service(project, entrance, notify) as record,
-        release_to_deploy(project, entrance, switch, record, notify) as (source, restored),
+        release_to_deploy(project, entrance, switch, record, notify) as (approved, restored),
     ):
+        source = approved.source
         where: Where = "simulated" if source.file.machines == (machines.LAPTOP,) else "local"
         plan = source.plan if where == "simulated" else plan_for_new_nodes(source, notify)
         _check_prerequisites(source, plan, where)
@@ -212,7 +213,7 @@ def _deploy_here(
             record.identity = resolve_service(project, Intent("deploy", is_temporary=True))
             announce_update(record.identity, notify)
 
-            packaged = package(source, Target(matching.plan, matching, is_local=True), entrance, None, notify)
+            packaged = package(approved, Target(matching.plan, matching, is_local=True), entrance, None, notify)
             return _submit(
                 Deployment(packaged, record, notify, restored), address, where, replace=replace, notify=notify
             )

@@ -2,13 +2,15 @@
 
 from __future__ import annotations
 
-from collections.abc import Mapping
+from collections.abc import Iterator, Mapping
+from contextlib import contextmanager
 
 from coe.deploy.services.deployable import Deployable
 from coe.deploy.services.project import ClassifierProject
 from coe.deploy.up.entrance import Entrance
 from coe.deploy.up.target_nodes import Target
 from coe.errors import Command, InvalidInput, Unavailable
+from coe.members.checks.logged_answers import LogComparison
 from coe.members.checks.self_check import Samples, sample_file
 from coe.members.checks.synthetic_rows import synthetic_rows
 from coe.project.folder import Notify
@@ -33,6 +35,17 @@ def verify_service(
 
     for alert in self_check_alerts(application, plan) if samples.texts else ():
         notify(alert)
+
+
+@contextmanager
+def storing_refuted_log(source: Deployable) -> Iterator[None]:
+    """Enclose a deployment. If a replica does not start because it contradicts the log, later commands refuse too."""
+    try:
+        yield
+    except Unavailable as error:
+        if source.log is not None and (comparison := LogComparison.find_in(str(error))) is not None:
+            source.log.store(comparison)
+        raise
 
 
 def _reason_to_send_no_rows(source: Deployable) -> str:
@@ -73,8 +86,7 @@ def _note_uncompared_log(source: Deployable, plan: Plan, notify: Notify) -> None
     if name not in plan.cascade.members or not plan.pool.member(name).logged:
         return
 
-    log = None if source.results is None else source.results.stages.students.log
-    if log is None or not log.comparison().rows:
+    if source.log is None or not source.log.comparison().rows:
         reason = _reason_to_send_no_rows(source)
         notify(f"the certificate rests on the log: the deployed {name} is not compared with it, because {reason}")
 

@@ -2,6 +2,7 @@
 
 from __future__ import annotations
 
+import re
 import time
 from collections.abc import Callable, Sequence
 from dataclasses import dataclass
@@ -45,6 +46,12 @@ class LogComparison:
 
     def __str__(self) -> str:
         return f"differs from its logged answers on {self.differing} of {self.rows} rows"
+
+    @classmethod
+    def find_in(cls, message: str) -> LogComparison | None:
+        """Return the comparison that a message quotes. Ray Serve passes on only the text of a replica's error."""
+        found = re.search(r"differs from its logged answers on (\d+) of (\d+) rows", message)
+        return None if found is None else cls(rows=int(found[2]), differing=int(found[1]))
 
 
 def compared_rows(answers: IntArray) -> IntArray:

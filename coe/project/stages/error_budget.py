@@ -44,6 +44,16 @@ def recorded_attempts(cache: ProjectCache) -> Looks:
         raise InvalidInput(Problem(str(path), rule, remedy=remedy)) from None
 
 
+def tested_rows(cache: ProjectCache, looks: Looks) -> ItemHashes | None:
+    """Return the rows of the last of some attempts, or None if this folder has no record of them."""
+    path = cache.path(SAMPLES_FILE)
+    if not looks.questions or not path.exists():
+        return None
+
+    samples = files.read(path, UsedSamples).samples
+    return next((sample.rows for sample in samples if looks.questions[-1] in sample.attempts), None)
+
+
 class ErrorBudget:
     """The attempts on one certification sample.
 

@@ -6,6 +6,7 @@ from collections.abc import Callable, Iterator, Mapping
 from contextlib import closing
 from dataclasses import asdict, dataclass, replace
 from functools import cached_property
+from pathlib import Path
 
 import numpy as np
 
@@ -36,6 +37,28 @@ from coe.types.notes import Note
 from coe.types.tables import PredictionTable
 
 COMPARISON_FILE = "log-comparison.json"
+
+
+def stored_comparison(project: ProjectFolder) -> LogComparison:
+    """Return the comparison of a project's last check or deployment, for commands that lack the log."""
+    path = project.cache.path(COMPARISON_FILE)
+    return _read_comparison(path) if path.exists() else LogComparison()
+
+
+def require_unrefuted(project: ProjectFolder, model: str, comparison: LogComparison) -> None:
+    """Raise `InvalidInput` if a stored comparison refutes a model's log."""
+    if comparison.is_refuted:
+        again = f"If you have repaired its server instead, delete {project.cache.path(COMPARISON_FILE)}"
+        raise _wrong_log(project, model, comparison, f"{WRONG_LOG_REMEDY}. {again}")
+
+
+def _wrong_log(project: ProjectFolder, model: str, comparison: LogComparison, remedy: str) -> InvalidInput:
+    rule = f"must be a log of {model}, which {comparison}"
+    return InvalidInput(Problem(location(project, "data.answers"), rule, remedy=remedy))
+
+
+def _read_comparison(path: Path) -> LogComparison:
+    return LogComparison(**read_fields(path))
 
 
 @dataclass
@@ -97,20 +120,24 @@ class LoggedReference:
             COMPARISON_FILE,
             self._cache_inputs,
             compute=self._compare_here,
-            read=lambda path: LogComparison(**read_fields(path)),
+            read=_read_comparison,
             write=lambda path, comparison: write_fields(path, asdict(comparison)),
             survives_upgrade=True,
         )
-        self._require_match(comparison)
+        require_unrefuted(self.project, self._member.name, comparison)
         return comparison
 
     def compare_deployed(self, predict: Callable[[Batch], Probabilities]) -> None:
         """Compare the served model with the log, store the result, and raise `InvalidInput` if it differs."""
         comparison = self._compare(predict, batch_rows=1)  # a single row always fits in a replica's memory
+        self.store(comparison)
+        require_unrefuted(self.project, self._member.name, comparison)
+
+    def store(self, comparison: LogComparison) -> None:
+        """Store a comparison that was made on a cluster. It holds until the model or the log changes."""
         self.project.cache.store(
             COMPARISON_FILE, self._cache_inputs, lambda path: write_fields(path, asdict(comparison))
         )
-        self._require_match(comparison)
 
     def describe(self) -> str:
         """Return a sentence on how far the certificate rests on the log."""
@@ -194,7 +221,9 @@ class LoggedReference:
 
         if comparison.is_refuted:
             check_replies(self.project, self.pool, self.rows)  # names the cause, if the model writes other words
-        self._require_match(comparison)  # before it is stored, since the cause may be in no fingerprint
+
+            # This one is not stored, since the cause may be in no fingerprint.
+            raise _wrong_log(self.project, self._member.name, comparison, WRONG_LOG_REMEDY)
         return comparison
 
     def _compare_with_runner(self, runner: Checked) -> LogComparison:
@@ -220,10 +249,6 @@ class LoggedReference:
 
         tokens = [counts for reply in replies if reply.tokens is not None for counts in reply.tokens[:, :2].tolist()]
         return replace(comparison, tokens=tokens)
-
-    def _require_match(self, comparison: LogComparison) -> None:
-        if comparison.is_refuted:
-            raise self._invalid(f"must be a log of {self._member.name}, which {comparison}", remedy=WRONG_LOG_REMEDY)
 
     # --- Reading ------------------------------------------------------------------------------------------------------
 
@@ -259,6 +284,3 @@ class LoggedReference:
         request_bytes = np.array(runner.inner.request_bytes(runner.inputs(self.rows.x)))
         counted = np.array(comparison.tokens)
         return extrapolated_tokens(counted, self._sample_rows[: len(counted)], request_bytes, self._answers)
-
-    def _invalid(self, rule: str, found: str = "", remedy: str = "") -> InvalidInput:
-        return InvalidInput(Problem(location(self.project, "data.answers"), rule, found, remedy))
