@@ -567,7 +567,13 @@ class TierCaller:
                 self._start_call(attempt, index, self._context.clock(), slots.release)
                 return
 
-        self._hedge(attempt, call.placement_index)
+        # The stuck calls may hold all of this router's slots, although they leave the other replicas idle.
+        if call.placement.api is None and self._capacity.replicas_of([call.placement]) > 1:
+            slots = self._slots[call.placement.deployment]
+            slots.take_now()
+            self._start_call(attempt, call.placement_index, self._context.clock(), slots.release)
+        else:
+            self._hedge(attempt, call.placement_index)
 
     def _on_timeout(self, call: _Call) -> None:
         """Report a call as failed and stop waiting for it. If it has started, it is billed when it ends."""

@@ -7,6 +7,8 @@ from tests.faults.histories.promises import broken_promises
 from tests.faults.histories.world import run_history
 
 FAST_SEEDS = 8
+STUCK_SEEDS = [pytest.param(seed, marks=pytest.mark.slow) for seed in (27, 50, 54)]
+"""Histories in which calls that wait behind a hung one hold all slots of their router."""
 
 
 def seeds(count):
@@ -16,6 +18,6 @@ def seeds(count):
         yield pytest.param(seed, marks=[pytest.mark.slow] * is_slow)
 
 
-@pytest.mark.parametrize("seed", [*seeds(20)])
+@pytest.mark.parametrize("seed", [*seeds(20), *STUCK_SEEDS])
 def test_a_history_keeps_every_promise(seed):
     assert broken_promises(run_history(draw_setting(seed))) == []
