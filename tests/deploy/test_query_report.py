@@ -12,8 +12,7 @@ from tests.support.ledger_case import PLAN, START_S, write
 def test_the_latest_answers_to_an_id_are_shown(tmp_path, monkeypatch):
     arrivals_s = [START_S + number for number in range(MAX_SHOWN + 3)]
     write(tmp_path, [Answer("again", at_s, at_s + 0.1, 0, 0, 2.0, False) for at_s in arrivals_s])
-    monkeypatch.setattr(query_report, "collect", lambda *_, **__: None)
-    monkeypatch.setattr(query_report, "served_plans", lambda _: [(PLAN, LedgerReader(tmp_path))])
+    monkeypatch.setattr(query_report, "served_plans", lambda *_, **__: [(PLAN, LedgerReader(tmp_path))])
 
     output = report_on_query(None, "again", as_json=True)
 
