@@ -145,10 +145,12 @@ class _Search:
 
     def _is_stray_secret(self, path: Path) -> bool:
         """Return whether a file is named like a secret, and would leave only because it is in a model's folder."""
-        is_named = any(
-            name.parent == path.parent and name.name and path.name.startswith(name.name) for name in self._names
-        )
-        return not is_named and path.suffix != ".py" and has_secret_name(self._project.folder / path)
+        if path.suffix == ".py" or not has_secret_name(self._project.folder / path):
+            return False
+
+        # The name of a graph also stands for its external data.
+        siblings = (name.name for name in self._names if name.name and name.parent == path.parent)
+        return not any(map(path.name.startswith, siblings))
 
     def _keys_in(self, text: str) -> list[Capture]:
         descriptions = [f"the value of ${variable}" for variable, value in self._secrets.items() if value in text]

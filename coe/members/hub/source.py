@@ -17,6 +17,7 @@ from coe.errors import CoeError, InvalidInput, Problem, Remedy, Unavailable, mod
 from coe.io.storage import files
 from coe.io.storage.proposed_keys import ModelKeys
 from coe.io.storage.user_folders import cache_path
+from coe.io.web.hub_files import download_hub_file
 from coe.members.remote import resolved
 from coe.types import FrozenModel, Member, PositiveCount
 from coe.types.variants import Variant
@@ -321,14 +322,12 @@ class Source:
 
     def _fetched(self, names: Sequence[str]) -> Path:
         """The commit's folder in the cache of the hub's client, with these files. That locks them: replicas share a download."""
-        from huggingface_hub import hf_hub_download
-
         commit = self._listing[0]
         folder = self._snapshots / commit
         try:
             for name in names:
                 if not (folder / name).is_file():
-                    hf_hub_download(self.name, name, revision=commit)
+                    download_hub_file(self.name, name, commit)
         except Exception as error:  # errors of the library, of its HTTP client, of the disk
             raise self._unavailable(error) from None
         return folder

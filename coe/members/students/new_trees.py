@@ -82,7 +82,7 @@ def _without_cells(booster: Any, text_columns: list[int]) -> str:
 
 def _split_categories(booster: Any) -> dict[int, set[int]]:
     """Return the codes that each feature's splits name. All others take the branch of an unknown category."""
-    codes = defaultdict(set)
+    codes: dict[int, set[int]] = defaultdict(set)
     nodes = [tree["tree_structure"] for tree in booster.dump_model()["tree_info"]]
     while nodes:
         node = nodes.pop()
