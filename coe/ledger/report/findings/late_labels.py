@@ -251,7 +251,7 @@ def _judged(
     else:
         return promise
 
-    results = []
+    results: list[tuple[bool | None, str]] = []
     errors = (1 - accuracy.high, 1 - accuracy.low)
     live_bounds = {"excess": accuracy.loss, "loss": accuracy.gross_loss, "error": errors}.get(claim)
     if live_bounds is not None and plan.cascade.shadow_of is None:
