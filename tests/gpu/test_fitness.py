@@ -136,7 +136,7 @@ def test_an_unfit_model_gets_a_gpu_only_by_its_placement(tmp_path, is_pinned):
 
 def test_a_network_that_mixes_the_rows_of_a_batch_is_refused(tmp_path):
     items = np.arange(len(X)).astype(str)
-    rows = DataSet(X, np.full(len(X), -1), items, np.full(len(X), "test"))
+    rows = DataSet(X, np.full(len(X), -1), items, np.full(len(X), "test"), ("no", "yes"))
 
     _, pool, folder = model_of("gru", tmp_path)
     coe.predict(pool, folder, rows)

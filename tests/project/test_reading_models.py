@@ -13,6 +13,7 @@ from coe.errors import Unavailable
 from coe.members.deployment_entry import ReplicaSettings
 from coe.members.devices import local_hardware
 from coe.members.profiling.deployments import time_deployment
+from coe.project.cache import digest
 from coe.project.stages.log_classes import classes_in_log
 from coe.types import Pool
 from tests.project.test_serve_deployments import LARGE, application, label_of, runner_for, write_project  # noqa: F401
@@ -112,6 +113,18 @@ def test_an_assumed_order_shows_a_raw_output_without_further_calls(tmp_path, app
 
     assert [f"large returned {shown}" in note for note in notes] == ([True] if shown else [])
     assert not application.calls
+
+
+def test_the_example_that_an_earlier_release_has_stored_still_shows_an_assumed_order(tmp_path, application):
+    application.answer = lambda _: [0.9, 0.1]
+    project = write_unlabeled(tmp_path, classes=["a", "b"])
+    project.predictions()
+    name = f"readings/{digest('large')[:16]}.txt"
+    project.cache.store_text(name, project.cache.recorded_inputs(name), "[0.8, 0.2], which is read as 'a'")
+
+    (note,) = notes_of(ClassifierProject(tmp_path).stages.predictions.notes(), "assumed_class_order")
+
+    assert "large returned [0.8, 0.2]" in note
 
 
 @pytest.mark.parametrize(

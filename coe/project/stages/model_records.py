@@ -49,7 +49,7 @@ class ModelRecords(Records):
             return None
 
         fields = reading_fields(files.read_text(cache.path(name)), self._classes)
-        return Reading(**fields | {"order": tuple(fields["order"])})
+        return Reading(tuple(fields["order"]), fields["is_by_name"], fields["example"])
 
     def save_reading(self, member: Member, reading: Reading) -> None:
         """Keep the reading of one of the user's models that has just run."""

@@ -136,8 +136,10 @@ def _balanced_sample(labels: IntArray) -> IntArray:
     by_class = shuffled[np.argsort(labels[shuffled], kind="stable")]
     rank_in_class = np.arange(len(by_class)) - np.searchsorted(labels[by_class], labels[by_class])
 
-    size = np.clip(ROWS_PER_CLASS * (rank_in_class == 0).sum(), LABELED_ROWS, MAX_LABELED_ROWS)
-    return np.sort(by_class[np.argsort(rank_in_class, kind="stable")[:size]])
+    n_classes = int((rank_in_class == 0).sum())
+    size = min(max(LABELED_ROWS, ROWS_PER_CLASS * n_classes), MAX_LABELED_ROWS)
+    chosen: IntArray = by_class[np.argsort(rank_in_class, kind="stable")[:size]]
+    return np.sort(chosen)
 
 
 def _as_table(pool: Pool, rows: DataSet, scores: Mapping[str, Scores]) -> PredictionTable:

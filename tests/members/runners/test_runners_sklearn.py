@@ -215,7 +215,7 @@ def test_functions_of_libraries_that_run_code_are_refused(tmp_path: Path) -> Non
         (LinearRegression(), {}, {}, "is a regressor.*got LinearRegression"),
         (KNeighborsClassifier(), {"input_shape": (5,)}, {}, "takes 4 features.*got 5 features"),
         (KNeighborsClassifier(), {"input_shape": (1,), "input_dtype": "text"}, {}, "takes 4 features.*got texts"),
-        (KNeighborsClassifier(), {"classes": ("1", "2", "3")}, {}, r"got 0; add rows .*classes: \["),
+        (KNeighborsClassifier(), {"classes": ("1", "2", "3")}, {}, r"got 0; if the rows only lack .*classes: \["),
         (KNeighborsClassifier(), {}, {"classes": ["a"]}, "must list the model's 3 classes in the model's order, got"),
         (KNeighborsClassifier(), {}, {"classes": ["setosa", "setosa", "virginica"]}, "must have the same classes as the data"),
         (KNeighborsClassifier(), {}, {"thread": 1}, "takes the options trusted and classes, got thread"),

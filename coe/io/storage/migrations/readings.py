@@ -16,4 +16,4 @@ def reading_fields(text: str, classes: Sequence[str]) -> dict[str, Any]:
     """
     with suppress(ValueError):
         return dict(json.loads(text))
-    return {"order": classes if text else (), "example": text}
+    return {"order": classes if text else (), "is_by_name": False, "example": text}
