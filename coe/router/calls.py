@@ -32,6 +32,7 @@ from coe.router.queries import (
     LateReply,
     MemberReply,
     ModelFailed,
+    NodeLost,
     NoReplica,
     Query,
     ReplicaLost,
@@ -466,10 +467,13 @@ class TierCaller:
         if key is None:
             return
 
-        if call.is_suspect and isinstance(error, ConnectionError | DeviceLost):
+        unjudged = State.CLEARED if attempt.trial is None else State.SUSPECT
+        if isinstance(error, NodeLost):
+            suspects.end_call(key, unjudged, now_s, has_lost_replica=True)
+        elif call.is_suspect and isinstance(error, ConnectionError | DeviceLost):
             self._on_replica_lost(call, key, is_input_to_blame=isinstance(error, DeviceLost))
         elif isinstance(error, Withdrawn | NoReplica | ConnectionError):  # It never ran.
-            suspects.end_call(key, State.CLEARED if attempt.trial is None else State.SUSPECT, now_s)
+            suspects.end_call(key, unjudged, now_s)
         else:
             suspects.clear((query.item for query in attempt.queries), now_s)
             suspects.end_call(key, State.CLEARED, now_s)
@@ -570,7 +574,7 @@ class TierCaller:
         # The stuck calls may hold all of this router's slots, although they leave the other replicas idle.
         if call.placement.api is None and self._capacity.replicas_of([call.placement]) > 1:
             slots = self._slots[call.placement.deployment]
-            slots.take_now()
+            slots.take_beyond_limit()
             self._start_call(attempt, call.placement_index, self._context.clock(), slots.release)
         else:
             self._hedge(attempt, call.placement_index)

@@ -231,6 +231,10 @@ class ResizableSemaphore:
         assert not self.is_full
         self._taken += 1
 
+    def take_beyond_limit(self) -> None:
+        """Take a slot even if none is free. Waiters get theirs once the number in use is below the limit again."""
+        self._taken += 1
+
     async def take(self) -> None:
         """Wait for a slot and take it."""
         if self.has_room:

@@ -74,6 +74,10 @@ class ReplicaLost(ConnectionResetError):
     """A replica stopped during a call that it may have started, so the call's items may have ended it."""
 
 
+class NodeLost(ConnectionResetError):
+    """A replica's whole machine has gone silent or was preempted, which no item causes."""
+
+
 class InvalidReply(Exception):
     """A member's output is not an array of probabilities of the expected shape."""
 

@@ -16,7 +16,7 @@ from coe.io.data.lengths import length_function
 from coe.router.admission import max_request_s
 from coe.router.cold_start import deployments_allowed_at_zero
 from coe.router.fleet import needs_fleet_policy
-from coe.router.queries import MemberReply, ReplicaLost
+from coe.router.queries import MemberReply, NodeLost, ReplicaLost
 from coe.router.scaling import deployed_placements
 from coe.serving.readiness import Starting
 from coe.serving.replica_discovery import EVERY_S, running_replicas, unhealthy_deployments
@@ -101,7 +101,8 @@ class ServeModels(ModelAccess):
         try:
             reply: MemberReply = await self._handles[deployment].predict.remote(batch)
         except ray.exceptions.RayActorError as error:  # not an error of the model
-            raise ReplicaLost("the replica has stopped") from error
+            loss = NodeLost if error.preempted else ReplicaLost
+            raise loss("the replica has stopped") from error
         return reply
 
     async def _cancel_if_stranded(self, call: asyncio.Task[MemberReply], deployment: str) -> None:

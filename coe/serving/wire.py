@@ -31,7 +31,7 @@ from typing import Any, Literal
 import numpy as np
 import orjson
 
-from coe.router.queries import ReplicaLost, holds_files
+from coe.router.queries import NodeLost, ReplicaLost, holds_files
 from coe.serving.cluster.labels import MAX_MESSAGE_BYTES
 
 SILENT_S = 5
@@ -285,7 +285,9 @@ class RouterEnd(End):
         super().connection_lost(error)
         if not self.proved.done():
             self.proved.set_exception(HandshakeFailed("the peer failed to authenticate as the replica"))
-        elif self.has_started and not isinstance(error, TimeoutError):  # No input silences a whole machine.
+        elif isinstance(error, TimeoutError):
+            self._finish(NodeLost("the replica has stopped"))
+        elif self.has_started:
             self._finish(ReplicaLost("the replica has stopped"))
         else:
             self._finish(ConnectionResetError("the replica has stopped"))

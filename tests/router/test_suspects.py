@@ -6,7 +6,7 @@ import itertools
 import pytest
 
 from coe.placement.simulator.virtual_clock import run_virtually
-from coe.router.queries import DeviceLost, ReplicaLost
+from coe.router.queries import DeviceLost, NodeLost, ReplicaLost
 from coe.router.suspects import LOSS_NOTICE_S, MEMORY_S
 from coe.types import Cascade, Tier
 from tests.support.core_case import Service, placement, running
@@ -52,6 +52,15 @@ def test_a_call_that_its_replica_has_not_started_moves_to_another():
 
     assert [answer.done_s for answer in answers] == pytest.approx([SLO_S] * 3, abs=0.01)
     assert service.batches == [("large", 3)] * 2
+
+
+def test_it_moves_even_if_it_holds_its_routers_only_slot():
+    service = alone(2, on_overdue=lambda _: False, routers=4)
+    hang_once(service)
+
+    (answer,) = service.ask([0])
+
+    assert answer.done_s == pytest.approx(SLO_S, abs=0.01)
 
 
 @pytest.mark.parametrize("replicas", [3, 4])
@@ -156,6 +165,19 @@ def test_a_killed_replica_costs_no_answer_if_one_is_spare_or_it_had_not_started_
     service.faults["large"] = dies_once
 
     assert [answer.status for answer in service.ask([0, 1, 2])] == ["ok"] * 3
+
+
+def test_the_items_of_an_overdue_call_are_cleared_if_its_whole_node_was_lost():
+    service = alone(2, bars_items=True)
+
+    async def goes_silent(_where, _batch):
+        del service.faults["large"]
+        await asyncio.sleep(20)
+        raise NodeLost
+
+    service.faults["large"] = goes_silent
+
+    assert [answer.status for answer in retry(service, [0], tries=3)] == ["ok"]
 
 
 def test_without_restarts_no_item_is_barred():

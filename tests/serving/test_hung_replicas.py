@@ -1,5 +1,6 @@
 """A call that lasts until the test releases it, with each value of `hung_calls`. The model reports its process."""
 
+import itertools
 import subprocess
 import sys
 from pathlib import Path
@@ -36,6 +37,7 @@ class Service:
         self.signals = signals
         self.folder = signals / "project"
         self.port = free_port()
+        self._inputs = itertools.count(10_000)
 
         self.folder.mkdir()
         (self.folder / "model.py").write_text(MODEL.format(folder=str(signals)))
@@ -57,8 +59,10 @@ class Service:
         return " ".join(done.stderr.split())
 
     def answers(self):
+        """Send a new input, because one that has hung the model is kept from it."""
         url = f"http://127.0.0.1:{self.port}/predict"
-        return httpx.post(url, json={"items": [{"input": [1]}]}, timeout=TIMEOUT_S, trust_env=False).is_success
+        body = {"items": [{"input": [next(self._inputs)]}]}
+        return httpx.post(url, json=body, timeout=TIMEOUT_S, trust_env=False).is_success
 
     def hang(self):
         """Start a call that does not return, and return its process."""
