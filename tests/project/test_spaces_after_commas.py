@@ -10,7 +10,8 @@ from coe.types import Pool
 
 
 def probe(folder, module, known):
-    (folder / "d.csv").write_text("age, city, label\n" + "".join(f"{age}, Oslo, {'ab'[age % 2]}\n" for age in range(9)))
+    lines = (f"{age}, {city}, {'ab'[age % 2]}\n" for age, city in enumerate(["Oslo"] * 6 + ["Lyon"] * 3))
+    (folder / "d.csv").write_text("age, city, label\n" + "".join(lines))
     code = f"def predict(rows):\n    return ['a' if row['city'] == {known!r} else 'b' for row in rows]\n"
     (folder / f"{module}.py").write_text(code)
 
@@ -20,9 +21,10 @@ def probe(folder, module, known):
     return refuse_unknown_spacing(member, pool, folder, rows.x)
 
 
-def test_a_model_that_knows_the_category_only_without_the_space_is_refused(tmp_path):
-    with pytest.raises(InvalidInput, match="knows the category 'Oslo' of 'city'.*remove the spaces"):
-        probe(tmp_path, "without_spaces", "Oslo")
+@pytest.mark.parametrize("city", ["Oslo", "Lyon"])
+def test_a_model_that_knows_the_category_only_without_the_space_is_refused(tmp_path, city):
+    with pytest.raises(InvalidInput, match=f"knows the category '{city}' of 'city'.*remove the spaces"):
+        probe(tmp_path, f"only_{city}", city)
 
 
 @pytest.mark.parametrize(("module", "known"), [("with_spaces", " Oslo"), ("other_city", "Rome")])

@@ -7,6 +7,7 @@ model knows a category if it treats it differently from a text that it cannot ha
 from __future__ import annotations
 
 import json
+from collections import Counter
 from collections.abc import Mapping
 from contextlib import closing
 from functools import partial
@@ -24,6 +25,7 @@ from coe.types import Member, Pool, Probabilities
 from coe.types.pool import Column
 
 PROBED_ROWS = 256
+PROBED_CATEGORIES = 10
 UNSEEN = "qzxjvk"
 """A word that no model was trained on."""
 RUNNERS_WITH_PLACEHOLDER = ("catboost", "onnx")
@@ -74,22 +76,34 @@ def infer_placeholders(member: Member, pool: Pool, folder: Path, rows: Batch) ->
 
 def refuse_unknown_spacing(member: Member, pool: Pool, folder: Path, rows: Batch) -> None:
     """Raise `InvalidInput` if a model knows a category only without the space that follows the file's separators."""
-    spaced = {
-        column: column.example
+    spaced = [
+        column
         for column in pool.columns
         if isinstance(column.example, str) and column.example.startswith(" ") and column.example.strip()
-    }
+    ]
     if not spaced or member.runner not in (*RUNNERS_WITH_PLACEHOLDER, "sklearn", "callable"):
         return
 
     with closing(make_runner(member, pool, folder)) as runner:
         runner.load()
-        for column, cell in spaced.items():
-            as_read, stripped, unseen = (_predict_with(runner, rows, column, c) for c in (cell, cell.strip(), UNSEEN))
-            if _are_equal(as_read, unseen) and not _are_equal(stripped, unseen):
+        for column in spaced:
+            if cell := _known_only_stripped(runner, rows, column):
                 rule = f"knows the category '{cell.strip()}' of '{column.name}', but not with a space before it"
                 remedy = "remove the spaces after the separators in the data file"
                 raise InvalidInput(Problem(f"model '{member.name}'", rule, f"'{cell}'", remedy))
+
+
+def _known_only_stripped(runner: Checked, rows: Batch, column: Column) -> str | None:
+    """Return a cell that a model knows only without its spaces. It may treat the most frequent ones as unknown."""
+    counts = Counter(cell for row in as_dicts(rows) if (cell := row[column.name]))
+    as_unseen = _predict_with(runner, rows, column, UNSEEN)
+
+    for cell, _ in counts.most_common(PROBED_CATEGORIES):
+        if not _are_equal(_predict_with(runner, rows, column, cell), as_unseen):
+            return None
+        if not _are_equal(_predict_with(runner, rows, column, cell.strip()), as_unseen):
+            return str(cell)
+    return None
 
 
 def _placeholders(member: Member, pool: Pool) -> dict[str, object]:
