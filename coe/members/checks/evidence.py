@@ -74,7 +74,8 @@ class Evidence:
     def answered_rows(self, member: Member, count: int) -> Batch:
         """Return the first inputs on which a model has not failed."""
         answered = self.positions[self.answers(member.name) != MISSING_VOTE]
-        return self.rows.x.take(answered[:count], axis=0)
+        x: Batch = self.rows.x[answered[:count]]
+        return x
 
     def reading(self, member: Member) -> Reading:
         """Return how a model's outputs are read. Without a record, the model is run, unless that may cost money."""
