@@ -40,9 +40,10 @@ def plan(
 ) -> Plan:
     """Find the cheapest cascade and placement that meet the workload's guarantee and latency SLO.
 
-    The cost is rent plus fees plus misclassifications. At equal cost, the most accurate cascade wins. If the workload
-    has a `budget`, the plan has the cascade within it that is most accurate on the calibration split. The plan and its
-    baseline must both meet the SLO in a simulation, which includes queueing and bursts.
+    The cost is rent plus fees plus misclassifications. At equal cost, the reference model alone wins, and then the most
+    accurate cascade. If the workload has a `budget`, the plan has the cascade within it that is most accurate on the
+    calibration split. The plan and its baseline must both meet the SLO in a simulation, which includes queueing and
+    bursts.
 
     Args:
         cascades: One certified cascade, or several to choose from.

@@ -51,8 +51,9 @@ from coe.placement.solver.plan_builder import build_plan
 def cheapest_fleet(request: PlanRequest, *, frees_gpus: bool = False) -> FleetResult:
     """Return the cheapest placement of any of the request's cascades, at its peak load.
 
-    The cost is the invoice plus misclassifications. At equal cost the most accurate cascade wins, then the one with
-    the fewest GPUs if `frees_gpus` is set, then the one with the fewest models, then the lowest usage cost.
+    The cost is the invoice plus misclassifications. At equal cost the reference model alone ranks with the most
+    accurate cascade. Among these, the one with the fewest GPUs wins if `frees_gpus` is set, then the reference model,
+    then the one with the fewest models, then the lowest usage cost.
 
     Raises:
         InvalidInput: The request lacks something that a cascade's problem needs.

@@ -91,10 +91,8 @@ class Entry:
 
 def entries_of(request: PlanRequest) -> Iterator[Entry]:
     """Yield an entry for each of the request's cascades in each cluster that could run it."""
-    for cascade in request.cascades:
-        candidate = build_candidate(cascade, request)
-        precedence = (-_credited_accuracy(candidate, request), len(cascade.members))
-
+    candidates = [build_candidate(cascade, request) for cascade in request.cascades]
+    for candidate, precedence in zip(candidates, _precedences(candidates, request), strict=True):
         # Shared replicas win at equal cost, because they leave more of the nodes free.
         problems = sorted((candidate.problem, *candidate.other_clusters), key=lambda problem: -len(problem.shared))
         if request.effort.is_short:
@@ -127,6 +125,20 @@ def is_deep(problem: PlacementProblem) -> bool:
 def relaxation(problem: PlacementProblem, request: PlanRequest) -> PlacementProblem:
     """Return a problem whose optimum is a lower bound for every fleet that the search tries."""
     return without_queues(problem) if searches_fleets(problem, request) else interval_relaxation(problem)
+
+
+def _precedences(candidates: Sequence[Candidate], request: PlanRequest) -> Iterator[tuple[float, int]]:
+    """Yield each candidate's rank at equal cost: by accuracy, and then by its number of models.
+
+    The reference model is the one that runs today. It stays if nothing is saved, unless the workload asks for accuracy.
+    """
+    accuracies = [_credited_accuracy(candidate, request) for candidate in candidates]
+    for candidate, accuracy in zip(candidates, accuracies, strict=True):
+        members = candidate.cascade.members
+        if members == (request.workload.reference,) and not request.workload.seeks_accuracy:
+            yield -max(accuracies), 0
+        else:
+            yield -accuracy, len(members)
 
 
 def _credited_accuracy(candidate: Candidate, request: PlanRequest) -> float:

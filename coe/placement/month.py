@@ -19,7 +19,7 @@ from coe.placement.request import PlanRequest, single_model_cascade
 from coe.placement.simulator.month import Replay, price_month, rent_steps, replay_load, resize_for_peak
 from coe.placement.solver.branch_and_bound import USD_TOLERANCE
 from coe.router.scaling import node_bounds
-from coe.types import Baseline, FloatArray, Plan, Scaling
+from coe.types import Baseline, Cascade, FloatArray, Plan, Scaling
 from coe.types.loads import TYPICAL_PEAK_TO_MEAN, LoadCurve, Month, MonthSeries
 
 MAX_PLOT_STEPS = 336
@@ -45,6 +45,9 @@ def with_month(peak_plan: Plan, request: PlanRequest, *, is_baseline_only: bool 
         best = _single_model_if_cheaper(search, search.best_option(peak_plan))
 
     single_plan, single = _price_single(search, peak_plan.baseline, peak_plan, best)
+    if scaling is not None and single is not None and single.usd <= (1 + SAME) * best.usd:
+        best = _reference_if_no_dearer(search, best)
+
     other_singles = {}
     for other in () if is_baseline_only else (peak_plan.cheapest_single, peak_plan.unproven):
         _, option = _price_single(search, other, peak_plan, best)
@@ -127,10 +130,24 @@ def with_daily_cycle(plan: Plan, request: PlanRequest, *, is_baseline_only: bool
 
 def _single_model_if_cheaper(search: MonthSearch, best: Option) -> Option:
     """Return a certified single model if its month costs no more than the best cascade's, since it is simpler."""
-    request = search.request.for_cascades(
-        *(cascade for cascade in search.request.cascades if len(cascade.members) == 1)
-    )
-    if len(best.plan.cascade.members) == 1 or request.pins or search.load.kind == "constant":
+    if len(best.plan.cascade.members) == 1:
+        return best
+    return _unless_dearer(search, [cascade for cascade in search.request.cascades if len(cascade.members) == 1], best)
+
+
+def _reference_if_no_dearer(search: MonthSearch, best: Option) -> Option:
+    """Return the reference model if its month costs no more than the best option's, since it runs today."""
+    workload = search.request.workload
+    alone = [cascade for cascade in search.request.cascades if cascade.members == (workload.reference,)]
+    if not alone or workload.seeks_accuracy or best.plan.cascade.members == (workload.reference,):
+        return best
+    return _unless_dearer(search, alone, best)
+
+
+def _unless_dearer(search: MonthSearch, singles: Sequence[Cascade], best: Option) -> Option:
+    """Return the best option of these single models, or `best` if that is clearly cheaper."""
+    request = search.request.for_cascades(*singles)
+    if request.pins or search.load.kind == "constant":
         return best
 
     # The month costs at least the busy time at the mean load, which usually rules the single models out.

@@ -105,6 +105,37 @@ def test_the_reference_model_wins_at_equal_rent():
     assert replace(project, alternatives=(LARGE,)).plan().cascade.members == ("large",)
 
 
+@pytest.mark.parametrize(("is_better", "gains"), [(False, 0), (True, 50)], ids=["as accurate", "more accurate"])
+def test_another_model_replaces_the_reference_model_only_if_it_saves_rent(is_better, gains):
+    small = single_model_cascade("small").model_copy(update={"certificate": Mock(gains=gains, losses=0)})
+
+    def first_choice(rate_per_s):
+        profiles = timed("small", 0.001), timed("large", 0.01)
+        request = project_of(LARGE, *profiles, rate_per_s=rate_per_s, latency_s=2.0).request
+        answers = request.sample.answers.copy()
+        of_large = answers[:, TABLE.members.index("large")]
+        answers[:, TABLE.members.index("small")] = request.sample.labels if is_better else of_large
+        sample = replace(request.sample, answers=answers, probs=None)
+        return cheapest_fleet(replace(request, sample=sample, cascades=(small, LARGE))).best.cascade.members
+
+    assert first_choice(1) == ("large",)
+    assert first_choice(200) == ("small",)
+
+
+@pytest.mark.parametrize(("peak_bins", "expected"), [(1, "large"), (300, "small")])
+def test_the_reference_model_stays_unless_the_autoscaled_month_is_cheaper(peak_bins, expected):
+    profiles = timed("small", 0.001), timed("large", 0.01)
+    project = project_of(single_model_cascade("small"), *profiles, rate_per_s=61, latency_s=2.0)
+    rates_per_s = np.full(2000, 20.0)
+    rates_per_s[1000 : 1000 + peak_bins] = 61
+    load = LoadCurve(rates_per_s, bin_s=600, kind="daily")
+    request = replace(project, alternatives=(LARGE,), load=load).request
+    request = replace(request, is_price_only=False)
+
+    assert peak_plan(request).cascade.members == ("small",)
+    assert schedule(request).cascade.members == (expected,)
+
+
 def test_a_model_that_needs_over_half_of_a_gpus_memory_leaves_the_rest_to_others():
     small = [timed(name, 0.001, memory_gib=1.0) for name in ("small", "middle")]
     large = timed("large", 0.01, memory_gib=24.0)
