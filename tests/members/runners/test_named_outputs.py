@@ -117,6 +117,7 @@ def test_only_inverted_answers_of_0_9_are_collected_again(tmp_path, application,
     with monkeypatch.context() as earlier:
         earlier.setattr(NamedOutputs, "column_of", lambda *_: None)
         earlier.setattr("coe.project.stages.inputs.with_corrected_reading", lambda member, _: member)
+        earlier.setattr("coe.members.checks.model_check.check_class_order", lambda _: None)
         assert accuracy() == pytest.approx(1 - was_inverted, abs=0.01)
 
     application.calls.clear()
