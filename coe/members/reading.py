@@ -9,7 +9,7 @@ from coe.members.interface import Runner
 
 @dataclass(frozen=True)
 class Reading:
-    """What a model that has run shows about the order of its classes. The default is a model that names them.
+    """The order of a model's classes, as its outputs have shown it. The default is a model that names them.
 
     Attributes:
         order: See `Runner.in_order`.

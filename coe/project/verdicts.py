@@ -25,7 +25,7 @@ from coe.types import Claim, FrozenModel, Plan
 
 
 class Verdict(FrozenModel):
-    """What labels have shown about one cascade.
+    """The stored result of testing one cascade on live labels.
 
     Attributes:
         cascade: Its `cascade_id`.

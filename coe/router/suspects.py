@@ -35,7 +35,7 @@ _KEY_BYTES = 16
 
 
 class State(IntEnum):
-    """What is known of an item, or with `OCCUPIED` of a call's replica. At equal revisions, the higher one wins."""
+    """An item's status, or with `OCCUPIED` that of a call's replica. At equal revisions, the higher one wins."""
 
     CLEARED = 0
     SUSPECT = 1

@@ -441,7 +441,7 @@ class LiveClass(FrozenModel):
 
 
 class ShadowAccuracy(FrozenModel):
-    """What late labels show about a cascade in shadow mode. Its bounds hold at all times simultaneously."""
+    """A cascade's accuracy in shadow mode, from late labels. Its bounds hold at all times simultaneously."""
 
     claim: Claim
     limit: float | None

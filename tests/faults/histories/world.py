@@ -34,7 +34,7 @@ MAX_WAIT_S = 600.0
 
 @dataclass(frozen=True)
 class Reply:
-    """What a client got for one item, from the router with one number. `answer` is None if it got none."""
+    """A router's reply to a client for one item. `answer` is None if it got none."""
 
     query_id: str
     item: np.ndarray

@@ -28,7 +28,7 @@ COMPARED_OUTCOMES = ("same", "differs")
 
 
 class QueryKind(NamedTuple):
-    """What a shadowed query and its label show. Without a label, neither answer is known to be correct."""
+    """The outcome of a shadowed query. Without a label, neither answer is known to be correct."""
 
     differs: bool
     is_labeled: bool = False
