@@ -121,7 +121,6 @@ class _SavedPlan:
 def app(args: ProjectArgs) -> Application:
     """Build a project's application: certify its cascade, plan the placement, and match it to the cluster's nodes."""
     with _one_line_errors():
-        capabilities.require_working_serve()
         if (entry := config_updates.find_entry("app", args)) is not None:
             if args.version is None:
                 config_updates.rebuild_with_version()
@@ -135,7 +134,6 @@ def app(args: ProjectArgs) -> Application:
 def planned(args: PlannedArgs) -> Application:
     """Build the application of a saved plan, and upload its models to the nodes unless they already have them."""
     with _one_line_errors():
-        capabilities.require_working_serve()
         if (entry := config_updates.find_entry("planned", args)) is not None:
             blueprint = _build_on_head(partial(_build_plan, _approve_saved(args, entry.name)))
             config_updates.check_entry(blueprint, entry)
