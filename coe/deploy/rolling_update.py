@@ -52,6 +52,10 @@ REPACK_S = 150.0
 """The time that the router gets to begin moving a replica to another GPU."""
 
 _FREE_NODES = "check `ray status` and `serve status`, then free these nodes or add more of the same types"
+_SHARE_NODES = (
+    "If they are projects of coe, plan them together, so that they share nodes and GPUs: list their folders under "
+    "`projects:` in a coe.yaml beside them, with `machines`, and deploy that folder"
+)
 
 
 def roll_out(
@@ -474,7 +478,7 @@ def _wait_for_room(application: BuiltApplication, cluster: LiveCluster) -> None:
             _refuse_small_nodes(application, reading.nodes)
             where = ", ".join(f"{name} on {node_type}" for name, node_type in lacking.items())
             problem = f"the plan's nodes are in use by other applications: no capacity for {where}"
-            raise Unavailable(f"{problem}; {_FREE_NODES}")
+            raise Unavailable(f"{problem}; {_FREE_NODES}. {_SHARE_NODES}")
         cluster.pause(0.5)
 
 

@@ -150,9 +150,11 @@ class LedgerReader:
         shift = max(filter(None, (entry.shift for entry in facts)), key=lambda status: status.at_s, default=None)
         slowest_batches = dict(sorted(timed for entry in facts for timed in entry.full_batches))
         device_alerts = tuple(sorted({text for entry in facts for text in entry.device_alerts}))
+        tenants = tuple(sorted({name for entry in facts for name in entry.tenants}))
 
         startup = None if first is None else first.content.facts.startup
-        return RouterFacts(startup, tuple(sorted(simulated)), shift, tuple(slowest_batches.items()), device_alerts)
+        batches = tuple(slowest_batches.items())
+        return RouterFacts(startup, tuple(sorted(simulated)), shift, batches, device_alerts, tenants)
 
     @property
     def has_records(self) -> bool:

@@ -488,6 +488,7 @@ class ActivePlan:
 
             self._note_startup()
             self._note_device_alerts()
+            self._note_tenants()
             self._check_for_shift()
             self._repeat_audit_settings()
             self._recorder.flush()
@@ -527,6 +528,11 @@ class ActivePlan:
         texts = {alert.text for alert in self.totals.self_check_alerts() if alert.kind == "device"}
         if not texts.issubset(facts.device_alerts):
             self._store_facts(replace(facts, device_alerts=tuple(sorted(texts.union(facts.device_alerts)))))
+
+    def _note_tenants(self) -> None:
+        facts = self.totals.running.facts
+        if not self._recorder.tenants.issubset(facts.tenants):
+            self._store_facts(replace(facts, tenants=tuple(sorted(self._recorder.tenants.union(facts.tenants)))))
 
     def _check_for_shift(self) -> None:
         """Pass the first tier's latest decisions to the shift alert, and log and store any change of its state."""

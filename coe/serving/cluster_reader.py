@@ -5,6 +5,7 @@ from __future__ import annotations
 import json
 import math
 import time
+from collections import defaultdict
 from collections.abc import Mapping
 from dataclasses import replace
 from typing import Any
@@ -15,7 +16,7 @@ from coe.io.web.clock import now_s
 from coe.router.balancing import ROUTER
 from coe.serving.cluster import private_api
 from coe.serving.cluster.autoscaler import TIMEOUT_S, read_autoscaler
-from coe.serving.cluster.deployment_names import planned_name, prefix_of, with_prefix
+from coe.serving.cluster.deployment_names import SEPARATOR, planned_name, prefix_of, with_prefix
 from coe.serving.cluster.nodes import NODE_ID_LABEL, Node, living
 from coe.serving.cluster.pending import DeploymentState, deployment_states
 from coe.serving.cluster.serve_state import application_details
@@ -68,9 +69,9 @@ class ClusterReader:
         states = deployment_states(applications.pop(self._application, {}))
         deployments = with_prefix(self._prefix, states)
 
-        neighbors = [{name: state for name, state in states.items() if prefix_of(name) != self._prefix}]
-        neighbors += map(deployment_states, applications.values())
-        foreign = [state for neighbor in neighbors for state in neighbor.values()]
+        neighbors = {application: deployment_states(details) for application, details in applications.items()}
+        neighbors[self._application] = {name: s for name, s in states.items() if prefix_of(name) != self._prefix}
+        foreign = [state for neighbor in neighbors.values() for state in neighbor.values()]
 
         # Serve lists no deployments while it rebuilds an application from a config, although the replicas run.
         if not deployments and self._latest is not None:
@@ -81,7 +82,7 @@ class ClusterReader:
             nodes=nodes,
             deployments=deployments,
             foreign_nodes=frozenset(node_id for state in foreign for node_id in state.nodes),
-            other_services=tuple(state for neighbor in neighbors for state in _of_cascades(neighbor)),
+            other_services=_cascades_in(neighbors),
             busy_nodes=frozenset(entry.node.id for entry in nodes if _is_busy(entry.node, available)),
             is_shared=bool(applications or foreign),
             autoscaler=read_autoscaler(),
@@ -155,11 +156,15 @@ class PublicClusterReader(ClusterReader):
         pass
 
 
-def _of_cascades(states: Mapping[str, DeploymentState]) -> list[DeploymentState]:
-    """Return those of an application's deployments that belong to a cascade. Only these have a bill of their own."""
-    prefixes = {prefix_of(name) for name in states if "@" in name}
-    names = [name for name in states if "@" in name or (planned_name(name) == ROUTER and prefix_of(name) in prefixes)]
-    return [states[name] for name in names]
+def _cascades_in(applications: Mapping[str, Mapping[str, DeploymentState]]) -> dict[str, list[DeploymentState]]:
+    """Return the deployments of each cascade, by its prefix or else its application. Only these have their own bill."""
+    cascades = defaultdict(list)
+    for application, states in applications.items():
+        prefixes = {prefix_of(name) for name in states if "@" in name}
+        for name, state in states.items():
+            if "@" in name or (planned_name(name) == ROUTER and prefix_of(name) in prefixes):
+                cascades[prefix_of(name).removesuffix(SEPARATOR) or application].append(state)
+    return dict(cascades)
 
 
 def _lifetime(info: Any) -> NodeLifetime:

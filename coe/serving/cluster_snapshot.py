@@ -3,7 +3,7 @@
 from __future__ import annotations
 
 import math
-from collections.abc import Mapping
+from collections.abc import Mapping, Sequence
 from dataclasses import dataclass, field
 from typing import NamedTuple, Protocol
 
@@ -28,7 +28,7 @@ class ClusterSnapshot:
         nodes: The live nodes. The first snapshot of a router also has those that have left.
         deployments: The application's deployments, by name.
         foreign_nodes: The IDs of the nodes that hold replicas of other applications.
-        other_services: The deployments of other cascades.
+        other_services: The deployments of other cascades, by their services' names.
         busy_nodes: The IDs of the nodes on which anything has reserved a CPU or a GPU.
         is_shared: Whether Ray Serve runs other applications.
         autoscaler: The autoscaler's state, or None if the cluster cannot grow.
@@ -40,7 +40,7 @@ class ClusterSnapshot:
     busy_nodes: frozenset[str] = frozenset()
     is_shared: bool = False
     autoscaler: AutoscalerState | None = None
-    other_services: tuple[DeploymentState, ...] = ()
+    other_services: Mapping[str, Sequence[DeploymentState]] = field(default_factory=dict)
 
 
 class Checkpoint(NamedTuple):

@@ -11,7 +11,7 @@ from contextlib import suppress
 from coe.cost.fees import deployment_placements
 from coe.router.scaling import replicas_per_node
 from coe.serving.cluster.autoscaler import RECENT_FAILURE_S, AutoscalerState
-from coe.serving.cluster.node_use import nodes_paid_by_others
+from coe.serving.cluster.node_use import nodes_paid_by_others, other_tenants
 from coe.serving.cluster.nodes import is_selected
 from coe.serving.cluster.pending import DeploymentState
 from coe.serving.cluster_snapshot import Checkpoint, Cluster, ClusterSnapshot
@@ -111,6 +111,7 @@ class ClusterWatch:
         live = [entry.node for entry in snapshot.nodes if entry.end_s == math.inf]
         shared = nodes_paid_by_others(self._plan, snapshot.deployments, snapshot.other_services, live)
         self._recorder.paid_by_others = shared
+        self._recorder.tenants |= other_tenants(self._plan, snapshot.deployments, snapshot.other_services, live)
 
         self.shortages.update(snapshot, self._clock())
         self.pending.update(snapshot, self._clock(), self.shortages.obtainable)

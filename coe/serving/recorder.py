@@ -44,6 +44,7 @@ class Recorder:
         defers_node_time: Whether flushes leave the node time for later, because a meter may be about to start.
         router_nodes: The nodes that have run a router. Tracked only if routers autoscale or share nodes with models.
         paid_by_others: The part of the nodes of each type, in nodes, that other services on them pay for.
+        tenants: The names of all services that have done so.
         node_type_of: The node type of each deployment.
         deployment_replicas: The replicas of each of the user's deployments, by its name among the plan's APIs. One that
             has not been counted gets no spans, and is billed as planned.
@@ -69,6 +70,7 @@ class Recorder:
         self.bills_nodes = True
         self.defers_node_time = False
         self.paid_by_others: Mapping[str, float] = {}
+        self.tenants: set[str] = set()
         self._meter: NodeMeter | None = None
 
         self.node_type_of: Mapping[str, str] = {p.deployment: p.node_type for p in plan.all_placements}

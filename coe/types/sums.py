@@ -188,6 +188,7 @@ class RouterFacts:
         shift: The state of the shift alert; None if the plan has none.
         full_batches: The deployments whose replicas have timed full batches, each with the median result.
         device_alerts: The alerts of all replicas that have started on another GPU than planned.
+        tenants: The other services that have paid for a part of its nodes.
     """
 
     startup: Period | None = None
@@ -195,6 +196,7 @@ class RouterFacts:
     shift: ShiftStatus | None = None
     full_batches: tuple[tuple[str, TimedBatch], ...] = ()
     device_alerts: tuple[str, ...] = ()
+    tenants: tuple[str, ...] = ()
 
 
 @dataclass(frozen=True)

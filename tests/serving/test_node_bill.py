@@ -14,7 +14,7 @@ from coe.ledger.report.summarise import summarise
 from coe.placement.simulator.virtual_clock import run_virtually
 from coe.serving.cluster.autoscaler import AutoscalerState
 from coe.serving.cluster.labels import NODE_TYPE_LABEL
-from coe.serving.cluster.node_use import nodes_paid_by_others, spreading_warning
+from coe.serving.cluster.node_use import nodes_paid_by_others, other_tenants, spreading_warning
 from coe.serving.cluster.nodes import Node
 from coe.serving.cluster.pending import DeploymentState
 from coe.serving.cluster_snapshot import ClusterSnapshot, NodeLifetime
@@ -293,11 +293,34 @@ def test_services_split_a_node_by_the_gpus_that_they_reserve():
     recorder = Recorder(plan, None, lambda: 0.0, spans.append)
 
     ours = {LARGE: on_gpus("shared", gpus=0.25)}
-    recorder.paid_by_others = nodes_paid_by_others(plan, ours, [on_gpus("shared", "theirs", gpus=0.5)], nodes)
+    recorder.paid_by_others = nodes_paid_by_others(plan, ours, {"b": [on_gpus("shared", "theirs", gpus=0.5)]}, nodes)
     recorder.stop_billing_nodes(3600.0)
 
     usd = sum(span.count * span.usd_per_hour for span in spans if span.node_type == GPU)
     assert usd == pytest.approx((planned.count - 2 / 3) * planned.usd_per_hour)
+
+
+def reserving(**resources):
+    return DeploymentState(SELECTOR, frozenset(["shared"]), replica_nodes=("shared",), resources=resources)
+
+
+@pytest.mark.parametrize(
+    "reserved",
+    [[{"GPU": 1.0}, {"CPU": 1.0}], [{"GPU": 0.5, "CPU": 1.0}, {"GPU": 0.25}, {"CPU": 2.0}], [{}, {}, {}]],
+    ids=["a GPU and a vCPU", "both", "nothing"],
+)
+def test_each_service_on_a_node_pays_a_part_and_the_parts_add_up_to_it(reserved):
+    services = {f"service{number}": reserving(**resources) for number, resources in enumerate(reserved)}
+    nodes = [node("shared").node]
+
+    parts = []
+    for name, own in services.items():
+        others = {other: [state] for other, state in services.items() if other != name}
+        parts.append(1 - nodes_paid_by_others(case.plan(), {LARGE: own}, others, nodes)[GPU])
+        assert other_tenants(case.plan(), {LARGE: own}, {**others, "far": [on_gpus("x")]}, nodes) == set(others)
+
+    assert min(parts) > 0
+    assert sum(parts) == pytest.approx(1)
 
 
 def test_models_on_more_nodes_than_planned_get_their_price_and_the_setting():

@@ -15,7 +15,7 @@ from coe.deploy.services import bills
 from coe.deploy.services.ledgers import providers_of
 from coe.deploy.services.project import ClassifierProject
 from coe.errors import InvalidInput
-from coe.ledger.report.findings.notes import hourly_load_notes
+from coe.ledger.report.findings.notes import hourly_load_notes, sharing_notes
 from coe.ledger.report.findings.precision import BUCKETED
 from coe.ledger.report.findings.shortfall import missed_slos
 from coe.ledger.report.pricing.as_paid import as_paid
@@ -123,10 +123,11 @@ def _plan_charges(
     usage = [] if is_estimate else [charge for part in parts for charge in node_usage(plan, part.bill, part.period)]
 
     notes = [*_bill_notes(report, export), *_startup_notes(plan, history, period, export), *_price_notes(plan, report)]
+    whole = totals.usage(seconds_in(sums.pauses))
+    notes += sharing_notes(plan, whole)
     if None not in savings:
         if report.baseline is not None and report.baseline.measured_on and report.month is not None:
             notes.append(report.month.basis)
-        whole = totals.usage()
         notes += baseline_scaling_notes(plan)
         notes += hourly_load_notes(as_served(plan, whole), whole)
     elif len(plan.cascade.members) > 1:

@@ -3,18 +3,21 @@
 from __future__ import annotations
 
 from collections import defaultdict
-from collections.abc import Iterable, Mapping
+from collections.abc import Iterable, Mapping, Sequence
 
 from coe.cost.model import HOURS_PER_MONTH
 from coe.cost.pods import nodes_filled
+from coe.cost.shared_nodes import price_fractions
 from coe.router.balancing import ROUTER
 from coe.serving.cluster.labels import PACKING_ENV
 from coe.serving.cluster.nodes import Node, possible_offers, relative_size
 from coe.serving.cluster.pending import DeploymentState
-from coe.types import Plan
+from coe.types import Offer, Plan
 
 Deployments = Mapping[str, DeploymentState]
 """A service's deployments, by their names in its plan."""
+OtherServices = Mapping[str, Sequence[DeploymentState]]
+"""The deployments of other cascades, by their services' names."""
 
 
 def spreading_warning(plan: Plan, deployments: Deployments, nodes: Iterable[Node]) -> str:
@@ -39,28 +42,44 @@ def spreading_warning(plan: Plan, deployments: Deployments, nodes: Iterable[Node
 
 
 def nodes_paid_by_others(
-    plan: Plan, own: Deployments, others: Iterable[DeploymentState], nodes: Iterable[Node]
+    plan: Plan, own: Deployments, others: OtherServices, nodes: Iterable[Node]
 ) -> dict[str, float]:
     """Return the part of a service's nodes that other services pay for, in planned nodes of each type.
 
-    Services split a node by the GPUs that they reserve on it. If none does, they split it by CPUs, or else equally.
+    Services split the price of a node's GPUs by the GPUs that they reserve on it, and that of its vCPUs by the vCPUs.
+    A resource that none of them reserves is split like the other one, or else equally.
     """
-    others = list(others)
 
-    def share_of_others(node: Node) -> float:
-        if not any(node.id in state.nodes for state in others):
+    def share_of_others(node: Node, offer: Offer) -> float:
+        tenants = _tenants_of(node, others)
+        if not tenants:
             return 0.0
 
+        theirs = [state for name in tenants for state in others[name]]
+        shares = {}
         for resource in ("GPU", "CPU"):
-            ours, theirs = (_reserved(states, node, resource) for states in (own.values(), others))
-            if ours + theirs:
-                return theirs / (ours + theirs)
-        return 0.5
+            if reserved := _reserved([*own.values(), *theirs], node, resource):
+                shares[resource] = _reserved(theirs, node, resource) / reserved
 
-    return {
-        node_type: sum(share_of_others(node) * relative_size(node, plan.offer(node_type)) for node in used)
-        for node_type, used in _nodes_by_type(plan, own, nodes, with_routers=True).items()
-    }
+        otherwise = next(iter(shares.values()), len(tenants) / (len(tenants) + 1))
+        price = price_fractions(offer)
+        return price.gpus * shares.get("GPU", otherwise) + price.vcpus * shares.get("CPU", otherwise)
+
+    paid = {}
+    for node_type, used in _nodes_by_type(plan, own, nodes, with_routers=True).items():
+        offer = plan.offer(node_type)
+        paid[node_type] = sum(share_of_others(node, offer) * relative_size(node, offer) for node in used)
+    return paid
+
+
+def other_tenants(plan: Plan, own: Deployments, others: OtherServices, nodes: Iterable[Node]) -> set[str]:
+    """Return the names of the services with which a service splits the price of a node."""
+    by_type = _nodes_by_type(plan, own, nodes, with_routers=True)
+    return {name for used in by_type.values() for node in used for name in _tenants_of(node, others)}
+
+
+def _tenants_of(node: Node, others: OtherServices) -> list[str]:
+    return [name for name, states in others.items() if any(node.id in state.nodes for state in states)]
 
 
 def _reserved(states: Iterable[DeploymentState], node: Node, resource: str) -> float:

@@ -8,7 +8,7 @@ from coe.cost import formatting
 from coe.cost.model import SECONDS_PER_HOUR
 from coe.errors import Command
 from coe.ledger.report.findings.headline import headline
-from coe.ledger.report.pricing.baseline import as_served, compare, planned_usd_per_hour
+from coe.ledger.report.pricing.baseline import as_served, at_paid_share, compare, planned_usd_per_hour
 from coe.ledger.report.sums.audits import Audited
 from coe.ledger.report.sums.usage import Usage
 from coe.ledger.report.types import TimeWindow
@@ -99,7 +99,8 @@ def shadow_findings(plan: Plan, usage: Usage, audits: Audited | None) -> Iterato
 
     # More escalations than planned need more replicas. Fewer are not assumed to free any.
     extra_per_hour = max(0.0, reach - planned_reach) * usage.rate_per_s * SECONDS_PER_HOUR
-    usd_per_hour = planned_usd_per_hour(as_served(live, usage), usage) + extra_per_hour * _usd_per_escalation(plan)
+    served = at_paid_share(as_served(live, usage), usage)
+    usd_per_hour = planned_usd_per_hour(served, usage) + extra_per_hour * _usd_per_escalation(plan)
 
     comparison = compare(live, usage, usd_per_hour * usage.window.hours)
     saving = headline(comparison.plan, comparison.month, usage.rate_per_s)

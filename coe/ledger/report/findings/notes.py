@@ -2,7 +2,6 @@
 
 from __future__ import annotations
 
-import math
 from collections.abc import Iterable, Sequence
 
 from coe.cost import formatting
@@ -10,7 +9,7 @@ from coe.cost.applications import baseline_scaling_notes
 from coe.cost.fees import deployment_placements
 from coe.errors import Command
 from coe.ledger.report.pricing.baseline import Comparison, is_rounded_down, is_underused
-from coe.ledger.report.pricing.bill import Bill
+from coe.ledger.report.pricing.bill import Bill, rent_share
 from coe.ledger.report.pricing.timeline import is_autoscaled
 from coe.ledger.report.sums.usage import Usage
 from coe.ledger.report.types import CallRow, Latency, NodeRow, ServedQueries, TimeWindow
@@ -39,6 +38,7 @@ def report_notes(
     yield from _query_notes(served)
     yield from _load_notes(plan, served, latency)
     yield from _price_age_notes(bill.nodes)
+    yield from sharing_notes(plan, usage)
     yield from _node_notes(plan, bill.nodes, bill.window)
     yield from _deployment_notes(plan, usage)
     yield from _call_notes(bill.calls)
@@ -47,6 +47,7 @@ def report_notes(
 def report_warnings(plan: Plan, usage: Usage, bill: Bill, served: ServedQueries) -> Iterable[str]:
     """Yield those of `report_notes` that concern faults, gaps in the bill, or a fleet that differs from the plan."""
     yield from _query_notes(served)
+    yield from sharing_notes(plan, usage)
     yield from _node_notes(plan, bill.nodes, bill.window)
     yield from _deployment_notes(plan, usage)
     yield from _unpriced_notes(bill.calls)
@@ -161,6 +162,17 @@ def _price_age_notes(nodes: Sequence[NodeRow]) -> Iterable[str]:
         yield f"Prices are up to {age_days} days old ({which}); a newer price list may change all costs."
 
 
+def sharing_notes(plan: Plan, usage: Usage) -> Iterable[str]:
+    """Yield a note on the other services that have paid for a part of the nodes."""
+    share = rent_share(plan, usage)
+    if share == 1:
+        return
+
+    tenants = ", ".join(usage.facts.tenants) or "other services"
+    note = f"The nodes were shared with {tenants}, so this service paid {formatting.percent(share)} of their rent."
+    yield note if plan.baseline is None else f"{note} {plan.baseline.member} alone is priced at the same share."
+
+
 def _node_notes(plan: Plan, nodes: Sequence[NodeRow], window: TimeWindow) -> Iterable[str]:
     planned = {n.node_type: n.usd_per_hour for n in plan.rentable_nodes}
     for node in nodes:
@@ -182,7 +194,7 @@ def _node_notes(plan: Plan, nodes: Sequence[NodeRow], window: TimeWindow) -> Ite
                 f"planned node count ({node.planned})."
             )
 
-        if not math.isclose(node.usd_per_hour, planned[node.node_type], rel_tol=1e-9, abs_tol=1e-12):
+        if node.usd_per_hour > (1 + 1e-9) * planned[node.node_type]:
             prices = (
                 f"{formatting.usd(node.usd_per_hour)} per hour (planned: {formatting.usd(planned[node.node_type])})"
             )

@@ -11,6 +11,8 @@ The baseline was never run. Its speed is the one that the service has measured f
 For another load or speed, the scheduler plans the baseline again. A router has no solver, so the dashboard reads
 `Baseline.rents`. If a plan has none, it rounds down between the few loads in `Plan.loads`.
 
+If other services have paid for a part of the nodes, the baseline pays the same share of its rent as the service.
+
 Fees always follow the number of answers. Under rules 1 and 2, an application scales by its own settings
 (`coe.cost.applications`).
 """
@@ -41,7 +43,8 @@ from coe.cost.money import (
     without_idle_nodes,
 )
 from coe.cost.replay import memory_s, replay_rent
-from coe.ledger.report.pricing.bill import Bill, per_1k
+from coe.cost.shared_nodes import at_rent_share
+from coe.ledger.report.pricing.bill import Bill, per_1k, rent_share
 from coe.ledger.report.pricing.measured_baseline import (
     BaselineSolver,
     MeasuredBaseline,
@@ -67,7 +70,7 @@ class Comparison:
     """A window's bill beside its baseline.
 
     Attributes:
-        plan: The plan as it was served; see `as_served`. Its baseline has the measured speed.
+        plan: The plan as it was served; see `as_served` and `at_paid_share`. Its baseline has the measured speed.
         month: Both costs, scaled to a month. The baseline follows rules 1 and 2.
         single_usd_per_hour: The baseline's rent and fees by rules 1 and 2; None if there is no baseline.
         baseline: Its cost by all three rules, and the saving.
@@ -106,6 +109,7 @@ def compare(
 
     speeds = speeds_in(plan, usage) if speeds is None else speeds
     plan, basis, is_repriced = _priced_baseline(as_served(plan, usage), usage, speeds, load_per_s, solver)
+    plan = at_paid_share(plan, usage)
 
     single_usd_per_hour = _single_usd_per_hour(plan, usage)
     month = monthly_against(plan, single_usd_per_hour, usd / hours if hours else None, rate_per_s)
@@ -190,7 +194,11 @@ def split_saving(plan: Plan, baseline: BaselineCost | None, parts: Sequence[tupl
     if baseline is None or baseline.usd is None or baseline.saved_usd is None:
         return [None] * len(parts)
 
-    weights = [(_single_usd_per_hour(as_served(plan, usage), usage) or 0.0) * usage.window.hours for usage, _ in parts]
+    def weight_of(usage: Usage) -> float:
+        served = at_paid_share(as_served(plan, usage), usage)
+        return (_single_usd_per_hour(served, usage) or 0.0) * usage.window.hours
+
+    weights = [weight_of(usage) for usage, _ in parts]
     total_weight = sum(weights) or 1.0
     answers = sum(usage.answers for usage, _ in parts) or 1
 
@@ -207,6 +215,11 @@ def as_served(plan: Plan, usage: Usage) -> Plan:
     if plan.month is not None and plan.month.is_autoscaled and not is_autoscaled(plan):
         plan = plan.model_copy(update={"month": None})
     return side_by_side(without_idle_nodes(plan), usage.window.clusters)
+
+
+def at_paid_share(plan: Plan, usage: Usage) -> Plan:
+    """Return a plan whose costs and baseline pay the same share of their nodes as its service has in a window."""
+    return at_rent_share(plan, rent_share(plan, usage))
 
 
 def planned_usd_per_1k(plan: Plan, basis: Basis) -> float:

@@ -23,6 +23,8 @@ from coe.types import CostLine, Offer, Placement, Plan, PlannedNodes
 from coe.types.hardware import age_days
 from coe.types.plans import router_node_share
 
+_ROUNDING = 1e-9
+
 
 @dataclass(frozen=True)
 class Bill:
@@ -92,6 +94,14 @@ def rent_usd(plan: Plan, usage: Usage) -> float:
     """Return the part of the bill that is not the fees of calls."""
     nodes_usd = sum(_rent(plan, node, usage).usd for node in plan.rentable_nodes)
     return nodes_usd + total_usd(_idle_server_lines(plan, usage))
+
+
+def rent_share(plan: Plan, usage: Usage) -> float:
+    """Return the share of its nodes' rent that a service has paid. Other services on them have paid the rest."""
+    rents = [(_rent(plan, node, usage), node) for node in plan.rentable_nodes]
+    whole_usd = sum(rent.hours * node.usd_per_hour for rent, node in rents)
+    paid_usd = sum(rent.usd for rent, _ in rents)
+    return paid_usd / whole_usd if paid_usd < (1 - _ROUNDING) * whole_usd else 1.0
 
 
 def per_1k(usd: float | None, answers: int) -> float | None:

@@ -57,7 +57,10 @@ def cloud_lines(
 
 
 def _machine_hours(plan: Plan, nodes: Sequence[NodeRow]) -> float:
-    """Return the hours of the machines that run these nodes. A machine in parts counts once."""
-    offers = ((plan.offer(node.node_type), node.node_hours) for node in nodes)
-    hours = {offer.part_of or offer.node_type: offer.machine_share * node_hours for offer, node_hours in offers}
+    """Return the hours of the machines that run these nodes. A machine in parts counts once, a shared one in part."""
+    hours = {}
+    for node in nodes:
+        offer = plan.offer(node.node_type)
+        paid_share = node.usd_per_hour / offer.usd_per_hour if node.usd_per_hour < offer.usd_per_hour else 1.0
+        hours[offer.part_of or offer.node_type] = paid_share * offer.machine_share * node.node_hours
     return sum(hours.values())
