@@ -7,7 +7,8 @@ import importlib.util
 import platform
 import sys
 
-PYTHON = (3, 14)
+OLDEST_PYTHON = (3, 14, 2)
+UNSUPPORTED_PYTHON = (3, 15)
 OLDEST_MACOS = (14,)
 OLDEST_GLIBC = (2, 28)
 
@@ -18,10 +19,10 @@ def version_of(text: str) -> "tuple[int, ...]":  # noqa: UP037  # Python 3.8 can
 
 def python_problem() -> str:
     version = platform.python_version()
-    if version_of(version)[:2] != PYTHON:
+    if not OLDEST_PYTHON <= version_of(version) < UNSUPPORTED_PYTHON:
         return (
-            f"coe needs Python 3.14, but {sys.executable} is {version}. "
-            "Install python3.14 on the PATH, remove .venv if it exists, and run make again."
+            f"coe needs Python 3.14, from 3.14.2 on, but {sys.executable} is {version}. "
+            "Install the latest python3.14 on the PATH, remove .venv if it exists, and run make again."
         )
 
     if importlib.util.find_spec("ensurepip") is None:

@@ -45,10 +45,8 @@ ROUTER_QUERY_S, ROUTER_CALL_S = 0.10e-3, 0.20e-3
 cores of an AMD EPYC; `python -m benchmarks.service.router_time` measures them."""
 PROXY_QUERY_S = 0.08e-3
 """Seconds of a core of Serve's proxy for a query; measured likewise."""
-PYTHON_PROXY_QUERY_S = 3.0e-3
-QUERY_S_BY_HTTP_PATH = {"asgi": 0.4e-3, "python_proxy": PYTHON_PROXY_QUERY_S}
-"""The replacements for `ROUTER_QUERY_S` on slower paths, from `python -m benchmarks.service.public_apis`. The Python
-proxy has one core, and limits the router behind it to its own pace."""
+ASGI_QUERY_S = 0.4e-3
+"""The replacement for `ROUTER_QUERY_S` on the slower HTTP path, from `python -m benchmarks.service.public_apis`."""
 REPLICA_CALL_S = 0.15e-3
 """Seconds of a replica to receive a batch and send its reply; measured likewise."""
 RECEIVE_S_PER_MB = {"binary": 1.3e-3, "json": 3.0e-3, "base64": 7.0e-3}
@@ -83,7 +81,7 @@ class RouterTime:
         if workload.router_s_per_query is not None:
             return cls.of(workload.router_s_per_query)
 
-        query_s = QUERY_S_BY_HTTP_PATH.get(workload.http_path, ROUTER_QUERY_S)
+        query_s = ASGI_QUERY_S if workload.http_path == "asgi" else ROUTER_QUERY_S
         if payload is None:
             return cls(query_s, ROUTER_CALL_S)
 
@@ -121,8 +119,7 @@ def items_per_query(plan: Plan) -> float:
 def proxy_query_s(workload: Workload) -> float:
     """Return the proxy's CPU seconds for one of a workload's queries."""
     request_bytes = 0 if workload.payload is None else workload.payload.request_bytes
-    query_s = PYTHON_PROXY_QUERY_S if workload.http_path == "python_proxy" else PROXY_QUERY_S
-    return query_s + PROXY_S_PER_MB * request_bytes / 1e6
+    return PROXY_QUERY_S + PROXY_S_PER_MB * request_bytes / 1e6
 
 
 def _calls_per_s(asked: Sequence[tuple[float, int]], wait_s: float) -> float:

@@ -254,7 +254,6 @@ def _versions() -> dict[str, str]:
 def _findings_here(versions: dict[str, str]) -> list[Finding]:
     missing = [package for package in EXTRAS if versions[package] == "missing"]
     return [
-        *_protobuf_conflict("this machine", versions),
         *_untested_versions("this machine", versions),
         *_missing_capabilities(versions["ray"]),
         *(
@@ -270,11 +269,6 @@ def _untested_versions(where: str, versions: Mapping[str, str]) -> Iterator[Find
     if version != "missing" and not capabilities.is_tested(version):
         text = f"ray {version} on {where} is untested, so coe uses public APIs: {capabilities.PUBLIC_API_LOSS}"
         yield Finding(level="hint", text=text, remedy=capabilities.private_api_remedy())
-
-
-def _protobuf_conflict(where: str, versions: Mapping[str, str]) -> Iterator[Finding]:
-    if conflict := capabilities.protobuf_conflict(versions.get("ray", ""), versions.get("protobuf", "")):
-        yield Finding(level="problem", text=f"{conflict} on {where}", remedy=capabilities.PROTOBUF_REMEDY)
 
 
 def _missing_capabilities(ray_version: str) -> Iterator[Finding]:
@@ -449,8 +443,6 @@ def _findings_there(nodes: tuple[NodeReport, ...], here: dict[str, str], *, is_s
             text = f"{_which(other)} with {package} {there}, while this machine has {here[package]}"
             found.append(Finding(level="problem", text=text, remedy="install the same version everywhere"))
     found += _untested_on_nodes(nodes, here)
-    other_protobuf = [n for n in nodes if n.versions.get("protobuf") != here.get("protobuf")]
-    found += dict.fromkeys(f for n in other_protobuf for f in _protobuf_conflict(n.node_type or n.address, n.versions))
     if nodes and not is_serving and not any(n.cpus or n.gpus for n in nodes):
         text = "no node of the cluster offers CPUs or GPUs to run models on"
         found.append(Finding(level="problem", text=text, remedy="add a node, or start Ray without --num-cpus=0"))

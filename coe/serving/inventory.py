@@ -1,8 +1,8 @@
 """The connected cluster's nodes, with the GPUs that each one's driver reports.
 
-Ray's label shortens the name: both sizes of A100 are ``A100``, and Ray 2.55 calls every GeForce ``G``. Nor does Ray
-know that time-sliced pods have the same GPU. A GPU node is therefore asked once, unless it is the only one and has our
-label. Its answer is stored in Ray, for later commands and for the routers.
+Ray's label shortens the name: both sizes of A100 are ``A100``. Nor does Ray know that time-sliced pods have the
+same GPU. A GPU node is therefore asked once, unless it is the only one and has our label. Its answer is stored in Ray,
+for later commands and for the routers.
 """
 
 from __future__ import annotations

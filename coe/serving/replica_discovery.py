@@ -21,7 +21,7 @@ import ray
 from ray import serve
 from ray.serve.schema import ReplicaState
 
-from coe.serving.cluster import capabilities, private_api
+from coe.serving.cluster import private_api
 from coe.serving.cluster.capabilities import uses_private_apis
 from coe.serving.cluster.deployment_names import with_prefix
 from coe.serving.cluster.private_api import serve_controller
@@ -145,9 +145,6 @@ class Replicas:
         return await actor.handle_request.remote(request, *args)
 
     async def _broadcast(self, deployment: str, replica: str, method: str, *args: Any) -> Any:
-        if not capabilities.BROADCAST.is_available:
-            return None
-
         handle = await asyncio.get_running_loop().run_in_executor(
             self._looking_up, serve.get_deployment_handle, self._prefix + deployment, self._application
         )

@@ -73,8 +73,6 @@ class BoundRouter(Addressable):
         self._models = ServeModels(config.plan, handles, settings, self._cluster)
         self._self_checks = SelfCheckAlerts(self._cluster.running, self._cluster.fetch_self_check)
         self._work_report = None if settings.scaling is None else WorkReport(settings.scaling)
-        if settings.scaling is None and capabilities.needs_autoscaling_for_stats():
-            vars(self)["record_autoscaling_stats"] = None
 
         self._open_requests = OpenRequests(now_s)
         self._initial_plan = config.plan

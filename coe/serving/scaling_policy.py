@@ -22,7 +22,6 @@ from ray.serve.config import AutoscalingConfig
 from coe.router import balancing
 from coe.router.fleet import Fleet, needs_fleet_policy
 from coe.router.scaling import Bounds, ReplicaPolicy, Sizing, replica_bounds, replicas_for
-from coe.serving.cluster.capabilities import needs_autoscaling_for_stats
 from coe.serving.cluster.deployment_names import planned_name, prefix_of
 from coe.serving.fleet_state import Observation, decide_in_fleet
 from coe.serving.reported_work import NO_SHORTAGE, OBTAINABLE, store_work, stored_work
@@ -200,8 +199,7 @@ def member_options(
 def router_options(plan: Plan, scaling: Scaling | None, max_routers: int, build_id: str = "") -> dict[str, Any]:
     """Return the deployment options for the number of routers, which never falls below the plan's."""
     planned = plan.router.replicas
-    may_be_fixed = max_routers == planned and not needs_autoscaling_for_stats()
-    if scaling is None or (scaling.policy == "ongoing" and may_be_fixed):
+    if scaling is None or (scaling.policy == "ongoing" and max_routers == planned):
         return {"num_replicas": planned}
 
     policy = {"policy_function": ROUTER_POLICY, "policy_kwargs": {"build_id": build_id}}

@@ -2,7 +2,6 @@
 
 from __future__ import annotations
 
-import asyncio
 import logging
 from collections.abc import Mapping
 from functools import cached_property
@@ -101,13 +100,8 @@ class ServeCluster(ClusterView):
         return [result for result in results if isinstance(result, bytes)]
 
     async def _ask_all_routers(self, method: str, timeout_s: float) -> list[object]:
-        if capabilities.BROADCAST.is_available:
-            broadcast = self._routers.broadcast(method)
-            return list(await broadcast.results_async(timeout_s=timeout_s, return_exceptions=True))
-
-        running = await asyncio.wait_for(asyncio.to_thread(self.running), timeout_s)
-        calls = (self.replicas.ask(ROUTER, router, method, timeout_s=timeout_s) for router in running[ROUTER])
-        return list(await asyncio.gather(*calls))
+        broadcast = self._routers.broadcast(method)
+        return list(await broadcast.results_async(timeout_s=timeout_s, return_exceptions=True))
 
     @cached_property
     def _routers(self) -> DeploymentHandle:

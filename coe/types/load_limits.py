@@ -79,8 +79,6 @@ def proxy_per_s(plan: PlanFields) -> float | None:
     router = plan.router
     if not router.proxy_cores:
         return None
-    if plan.workload.http_path == "python_proxy":  # it uses only one core
-        return plan.workload.rate_per_s / router.proxy_cores
 
     # The proxy has no reservation of its own, so on a shared node it also runs in the replicas' idle time.
     offer = plan.offer(router.node_type)

@@ -190,8 +190,8 @@ class Workload(ExtendedModel):
         tokens: The distribution of LLM request lengths; the shares add up to 1.
         sites: The sites of the nodes and the network links between them, if there are several.
         payload: The size of a query, which takes router time and bandwidth. None for small queries.
-        http_path: How requests reach a router, which depends on the installed Ray. `direct` is the fastest; `asgi`
-            passes Ray Serve's request handling, and `python_proxy` also its Python proxy.
+        http_path: How requests reach a router, which depends on the installed Ray. `direct` is the fastest, and `asgi`
+            passes Ray Serve's request handling. Only stored plans have `python_proxy`, which counts as `direct`.
 
     >>> workload = coe.Workload(rate_per_s=150, latency_s=0.2, reference="large", max_accuracy_loss=0.01)
     >>> workload.latency_quantile

@@ -39,7 +39,7 @@ def install(monkeypatch):
     return pretend
 
 
-@pytest.mark.parametrize(("ray", "count"), [("2.55.0", 0), ("2.61.9", 0), ("2.99.0", 1), ("3.0.0.dev0", 1)])
+@pytest.mark.parametrize(("ray", "count"), [("2.57.0", 0), ("2.61.9", 0), ("2.99.0", 1), ("3.0.0.dev0", 1)])
 def test_an_untested_ray_gets_one_warning(install, ray, count):
     install(ray)
     notes = []
@@ -73,7 +73,7 @@ def test_a_folder_in_the_image_is_refused_with_the_version_that_reads_it(install
 
 
 def test_the_head_pod_of_an_older_ray_uploads_the_models(install):
-    install("2.55.1")
+    install("2.57.0")
     plan = aws_plan()
     config = serve_config(plan, ledger_dir=None, access=Access(anyone=True), package=PROJECT_URI, grpc_port=9000)
 
@@ -93,7 +93,7 @@ def test_the_doctor_names_the_versions_that_bring_more(install, ray, versions):
     assert remedies == {f"upgrade to Ray {version} or later" for version in versions}
 
 
-def test_slower_paths_are_planned_with_more_routers(install, tmp_path):
+def test_the_slower_path_is_planned_with_more_routers(install, tmp_path):
     folder = write_gpu_project(tmp_path / "shop", machines=["aws/g4dn.xlarge"])
 
     def routers(ray):
@@ -101,7 +101,7 @@ def test_slower_paths_are_planned_with_more_routers(install, tmp_path):
         workload = coe.open(folder).stages.requirements.workload("4000/s")
         return routers_needed(workload, [(4000, 32)])
 
-    assert 1 == routers("2.60.0") < routers("2.99.0") < routers("2.55.1")
+    assert 1 == routers("2.60.0") < routers("2.99.0")
 
 
 def test_public_apis_show_when_a_node_of_an_autoscaler_joins(install, monkeypatch):

@@ -44,7 +44,7 @@ def test_unsupported_system_is_named(monkeypatch, facts, named):
     assert named in check(monkeypatch, **facts)
 
 
-@pytest.mark.parametrize("version", [f"3.{minor}.1" for minor in range(9, 17)])
+@pytest.mark.parametrize("version", [f"3.{minor}.{patch}" for minor in range(12, 17) for patch in (1, 2)])
 def test_make_and_pip_accept_the_same_pythons(monkeypatch, version):
     project = tomllib.loads((ROOT / "pyproject.toml").read_text(encoding="utf-8"))["project"]
     is_accepted = check(monkeypatch, python_version=version) == 0

@@ -40,7 +40,6 @@ from coe.deploy.manifests.pod_settings import (
 from coe.errors import InvalidInput, Problem
 from coe.io.storage.files import to_yaml
 from coe.router.scaling import Bounds
-from coe.serving.cluster import capabilities
 from coe.serving.cluster.labels import node_cpus, node_labels
 from coe.serving.cluster.node_groups import (
     ALL_ADDRESSES,
@@ -359,7 +358,7 @@ def _pod(
 
 def _environment(plan: AnyPlan, setup: ClusterSetup, grace_s: int | None, *, is_head: bool) -> list[Fields]:
     variables = environment(plan, is_head=is_head)
-    if grace_s is not None and capabilities.DRAIN_ON_SIGTERM.is_available:
+    if grace_s is not None:
         variables[DRAIN_ENV] = str(grace_s - SHUTDOWN_S)
     if setup.kubernetes.fixed_ports:
         variables |= FixedPorts.of(plan, setup).environment()

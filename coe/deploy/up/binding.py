@@ -40,7 +40,6 @@ from coe.project.approval import Approved, approve
 from coe.project.folder import locked
 from coe.project.history import read_history
 from coe.project.services import naming_application
-from coe.serving.cluster.capabilities import require_working_serve
 from coe.serving.cluster.connection import connected, is_autoscaled
 from coe.serving.cluster.deployment_names import SEPARATOR
 from coe.serving.cluster.nodes import AnyNode
@@ -49,7 +48,6 @@ from coe.serving.cluster.private_api import application_being_built
 
 def bind(project: ClassifierProject, *, local: bool | None, wait_for_nodes: bool, prefix_names: bool) -> Application:
     """Build the cascade for the cluster that `serve.run` will use. See `Project.bind` for the arguments."""
-    require_working_serve()
     with naming_application(target_application()):
         return _bind(project, local=local, wait_for_nodes=wait_for_nodes, prefix_names=prefix_names)
 

@@ -20,7 +20,7 @@ from torch.fx.operator_schemas import normalize_function
 from torch.utils._python_dispatch import TorchDispatchMode
 from torch.utils._pytree import tree_leaves
 
-from coe.errors import InvalidInput, Problem, Unavailable, model_location
+from coe.errors import InvalidInput, Problem, model_location
 from coe.members import pickles
 from coe.members.runners.torch_calls import Arguments, batch_logits, map_tensors
 from coe.types import Member
@@ -44,8 +44,6 @@ class _Skipped:
 
 def checkpoint_weights(path: Path, where: str) -> dict[str, Any]:
     """The tensors of a ``.ckpt``, ``.pt`` or ``.pth`` file by name. No class that the file names is imported."""
-    if torch.__version__ < "2.6":
-        raise Unavailable(f"{path}: reading a checkpoint without running code needs torch 2.6: pip install -U torch")
     remedy = (
         f'save_file(model.state_dict(), "{path.stem}.safetensors"); for a whole module write {{pickle: {path.name}}}'
     )

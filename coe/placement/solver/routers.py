@@ -119,9 +119,6 @@ def routers_per_node(offer: Offer, workload: Workload, items_per_s: float, route
         routers: The number of routers.
         spare: See `RouterChoice`.
     """
-    if workload.http_path == "python_proxy":  # a node has one proxy, which cannot feed a second router
-        return 1
-
     cores = router_cores(workload.model_copy(update={"router_replicas": routers}), [items_per_s])
     by_vcpus = int(model_vcpus(offer) / math.ceil(router_vcpus(offer, cores)))
     by_memory = 1 + int((usable_gib(offer) - head_gib(offer)) / ROUTER_GIB)

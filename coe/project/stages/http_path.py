@@ -10,18 +10,14 @@ from coe.serving.http.protocol_probe import has_fast_path
 from coe.utils.release import installed_version
 
 
-def http_path() -> Literal["direct", "asgi", "python_proxy"]:
+def http_path() -> Literal["direct", "asgi"]:
     """Return the path under the installed Ray and uvicorn, as in `Workload.http_path`."""
-    if not capabilities.HAPROXY.is_available:
-        return "python_proxy"
     return "direct" if has_fast_path(DirectProtocol) else "asgi"
 
 
 def slower_path_cause() -> str:
     """Return why the path is not the direct one, with a remedy."""
     ray_version = installed_version("ray")
-    if not capabilities.HAPROXY.is_available:
-        return f"Ray {ray_version} has no HAProxy; upgrade to {capabilities.HAPROXY.since} or later"
     if not capabilities.uses_private_apis():
         return f"the private APIs of Ray {ray_version} are not used; {capabilities.private_api_remedy()}"
     return f"it does not work with uvicorn {installed_version('uvicorn')}; upgrade coe, or install an earlier uvicorn"

@@ -23,7 +23,7 @@ from ray.serve.deployment import Deployment
 from ray.serve.schema import ApplicationStatus, ServeApplicationSchema, ServeDeploySchema
 
 from coe.serving.cluster import private_api
-from coe.serving.cluster.capabilities import CONTROLLER_OPTIONS, require_working_serve, uses_private_apis
+from coe.serving.cluster.capabilities import uses_private_apis
 from coe.serving.cluster.deployment_names import planned_name
 from coe.serving.cluster.labels import PACKING_ENV
 from coe.serving.cluster.private_api import BuiltApplication, running_deployment, serve_controller
@@ -141,12 +141,11 @@ def start_serve(config: Mapping[str, Any]) -> None:
 
     Raises `Unavailable` if its proxy does not start.
     """
-    require_working_serve()
     checked = ServeDeploySchema.model_validate(config)
 
     # By default, Serve spreads replicas over all nodes that fit, and each of them would be billed.
     options: dict[str, Any] = {}
-    if PACKING_ENV not in os.environ and CONTROLLER_OPTIONS.is_available:
+    if PACKING_ENV not in os.environ:
         options["controller_options"] = {"runtime_env": {"env_vars": {PACKING_ENV: "1"}}}
 
     with quiet():

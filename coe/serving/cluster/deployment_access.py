@@ -17,7 +17,6 @@ from coe.errors import CoeError, Unavailable, model_location
 from coe.members.deployment_entry import ReplicaSettings, running_applications
 from coe.members.runners.deployment_runner import Connection, DeploymentRunner
 from coe.serving.cluster.applications import quiet, serve_details
-from coe.serving.cluster.capabilities import require_working_serve
 from coe.serving.cluster.connection import connected, start_here
 from coe.serving.cluster.deployment_client import DeploymentClient, Target
 from coe.serving.cluster.local_cluster import default_address
@@ -134,7 +133,6 @@ def _private_ray() -> Iterator[None]:
 @contextmanager
 def _trial_application(runner: DeploymentRunner, name: str, *, is_private: bool) -> Iterator[None]:
     """Run a bound deployment. If that starts Ray Serve, it ends with it, so that the user can still configure it."""
-    require_working_serve()
     before = serve.status()
     starts_serve = not before.applications and not before.proxies
     if starts_serve:

@@ -13,7 +13,6 @@ from typing import Any
 
 from coe.cost.accelerators import ray_type
 from coe.errors import InvalidInput, Problem
-from coe.serving.cluster import capabilities
 from coe.types import Offer
 
 NODE_TYPE_LABEL = "coe.dev/node-type"
@@ -45,9 +44,6 @@ SERVE_ENV = {
     "RAY_SERVE_HAPROXY_TIMEOUT_CLIENT_S": "30",
 }
 """Settings for Serve. It reads them when its processes start, so they must be in the environment of every node."""
-
-if not capabilities.HAPROXY.is_available:
-    SERVE_ENV = {name: value for name, value in SERVE_ENV.items() if "PROXY" not in name}
 
 _LABEL_VALUE = re.compile(r"^[A-Za-z0-9]([A-Za-z0-9_.\-]{0,61}[A-Za-z0-9])?$")
 

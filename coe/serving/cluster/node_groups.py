@@ -11,7 +11,6 @@ from coe.errors import Command, InvalidInput, Problem
 from coe.io.web.open_files import ON_NODES, proxy_setting
 from coe.members.parts import package_extras
 from coe.router.scaling import Bounds, node_bounds, within_family_quotas
-from coe.serving.cluster import capabilities
 from coe.serving.cluster.gpu_nodes import start_commands
 from coe.serving.cluster.hub_token import HubToken
 from coe.serving.cluster.labels import SERVE_ENV, label_value
@@ -317,8 +316,7 @@ def environment(plan: AnyPlan, *, is_head: bool = False) -> dict[str, str]:
     """Environment variables that every node needs before Ray starts there."""
     patience = {} if is_head else {"RAY_gcs_rpc_server_reconnect_timeout_s": str(WITHOUT_HEAD_S)}
     path = ":".join([FOLDER, *filter(None, [plan.python_path])])
-    connections = proxy_setting(ON_NODES) if capabilities.HAPROXY.is_available else {}
-    return {**SERVE_ENV, **connections, **patience, "PYTHONPATH": path}
+    return {**SERVE_ENV, **proxy_setting(ON_NODES), **patience, "PYTHONPATH": path}
 
 
 def extras(plan: AnyPlan) -> list[str]:

@@ -221,11 +221,6 @@ def rejects_connection(address: str, timeout_s: float) -> bool:
     return False
 
 
-def drain_node_has_timeout() -> bool:
-    """Return whether `GcsClient.drain_node` takes a `timeout`, which older versions do not."""
-    return "timeout" in inspect.signature(import_module("ray._raylet").InnerGcsClient.drain_node).parameters
-
-
 def serve_controller() -> Any:
     """Return the actor handle of Ray Serve's controller on the connected cluster."""
     return __getattr__("get_serve_client")()._controller

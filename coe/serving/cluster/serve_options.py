@@ -1,4 +1,4 @@
-"""Options of Ray Serve's deployments that some versions of Ray lack, or take in another form."""
+"""Options of Ray Serve's deployments that some versions of Ray lack."""
 
 from __future__ import annotations
 
@@ -8,9 +8,6 @@ from ray import serve
 from ray.serve import Deployment
 
 from coe.serving.cluster import capabilities
-
-_constructed: list[Any] = []
-"""The replica that Ray Serve has just constructed in this process, until it has built its web application."""
 
 
 def with_surge(deployment: Deployment, percent: int) -> Deployment:
@@ -27,17 +24,4 @@ def retry_after_options(delay_s: float) -> dict[str, Any]:
 
 def ingress[Replica: type](replica_class: Replica) -> Replica:
     """Make a class an ingress whose replicas each build their web application in `__serve_build_asgi_app__`."""
-    if capabilities.INGRESS_HOOK.is_available:
-        return cast(Replica, serve.ingress()(replica_class))
-
-    # Ray Serve calls a factory right after the constructor, but does not pass it the replica.
-    def construct(self: Any, *args: Any) -> None:
-        cast(Any, replica_class).__init__(self, *args)
-        _constructed.append(self)
-
-    members = {"__init__": construct, "__module__": replica_class.__module__}
-    return cast(Replica, serve.ingress(_build_app)(type(replica_class.__name__, (replica_class,), members)))
-
-
-def _build_app() -> Any:
-    return _constructed.pop().__serve_build_asgi_app__()
+    return cast(Replica, serve.ingress()(replica_class))

@@ -21,7 +21,6 @@ from ray.serve.handle import DeploymentHandle, DeploymentResponse
 from coe.errors import Unavailable
 from coe.members.checks.output_changes import output_changes
 from coe.members.checks.self_check import LOW_PRECISION_TOLERANCE
-from coe.serving.cluster import capabilities
 from coe.serving.cluster.applications import quiet
 from coe.serving.cluster.private_api import route_in_separate_loop
 from coe.serving.cluster.served_plans import prefix_in
@@ -41,8 +40,6 @@ ALERT_S = 5.0
 CALL_S = 5.0
 """The time for which a replica is watched before its running call is suspected of hanging."""
 HUNG = "TimeoutError: its replica hung or crashed"
-_DRAWS_PER_REPLICA = 5
-"""Without broadcasts, Serve chooses the replicas at random. So many calls miss one about once in 150 times."""
 _AFTER_FRAMES = re.compile(r'^  File "[^\n]*\n(?:[ \t][^\n]*\n|\n)*+([^\W\d][\w.<>]*(?::.*)?)$', re.MULTILINE)
 """An exception in a traceback: the first line after the frames that is not indented."""
 _EXCEPTION_LINE = re.compile(r"^(?:[\w<>]+\.)*[A-Z]\w*: .*", re.MULTILINE)
@@ -119,16 +116,11 @@ def wait_for_hung_replicas(application: str, plan: Plan, notify: Callable[[str],
 
 def _wait_for_calls(handle: DeploymentHandle, timeout_s: float | None = None) -> bool:
     """Wait for the calls that a deployment is running now. Return whether all have ended, and no replica with them."""
-    replicas = len(running_replicas(handle.app_name).get(handle.deployment_name, ()))
-    if not replicas:
+    if not running_replicas(handle.app_name).get(handle.deployment_name):
         return True
 
     try:
-        if capabilities.BROADCAST.is_available:
-            handle.broadcast("finish_calls").results(timeout_s=timeout_s)
-        else:
-            for response in [handle.finish_calls.remote() for _ in range(_DRAWS_PER_REPLICA * replicas)]:
-                response.result(timeout_s=timeout_s)
+        handle.broadcast("finish_calls").results(timeout_s=timeout_s)
     except TimeoutError, ray.exceptions.RayActorError:
         return False
     except RayServeException:  # Serve rejects the call, as under overload, which says nothing about a hang

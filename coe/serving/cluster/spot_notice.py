@@ -91,9 +91,8 @@ def drain_this_node(ray_address: str, deadline_s: float) -> None:
         raise LookupError(f"the Ray cluster at {ray_address} has no live node on this instance")
 
     reason = private_api.DRAIN_NODE_REASON_PREEMPTION
-    options = {"timeout": 10.0} if private_api.drain_node_has_timeout() else {}
     for node_id in node_ids:
-        client.drain_node(node_id, reason, "spot interruption notice", int(1000 * deadline_s), **options)
+        client.drain_node(node_id, reason, "spot interruption notice", int(1000 * deadline_s), timeout=10.0)
 
 
 def _request(url: str, headers: Mapping[str, str], method: str = "GET") -> str:

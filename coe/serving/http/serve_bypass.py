@@ -86,9 +86,6 @@ class ServeBypass:
             self._routes.prefix = root_path
             self._routes.loop = loop
 
-    def add_exception_handler(self, *_: object) -> None:
-        """Ignore Serve's handlers for the errors of handles. Older versions add them to every application."""
-
     def accepts(self, url: bytes, loop: asyncio.AbstractEventLoop) -> bool:
         """Return whether a request for this URL, on this event loop, can bypass Serve."""
         return loop is self._loop and url.startswith(self._url_prefix) and not url.startswith(SERVE_PATH_PREFIX)
