@@ -20,8 +20,8 @@ from hypothesis import given
 from hypothesis import strategies as st
 from hypothesis.extra import numpy as hnp
 
-from coe.router.calls import START_NOTICE_S
 from coe.router.queries import MemberReply, Withdrawn
+from coe.router.trials import START_NOTICE_S
 from coe.serving import wire
 from coe.serving.replica_server import MAX_HANDSHAKES, PredictBatch, ReplicaServer, RouterSocket
 from coe.serving.transport import (
