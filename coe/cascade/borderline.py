@@ -10,6 +10,9 @@ The router answers at most the share c of the queries between a strict and a loo
     bound(strict)    and    (1 - c) bound(strict) + c bound(loose),
 
 and the risk at any time at most the larger of the two bounds. This assumes that queries at a peak resemble the sample.
+
+Testing the rungs in a fixed sequence would give tighter bounds, but each new shape of the load would spend error
+budget. The tiers keep the strict threshold, so code that knows nothing of peaks is safe.
 """
 
 from __future__ import annotations

@@ -1,4 +1,8 @@
-"""The explanation of one answer, from its record alone. Replies and `coe report --query` therefore agree."""
+"""The explanation of one answer, from its record alone. Replies and `coe report --query` therefore agree.
+
+The votes are recorded when the query ends. By then those that an escalation did not await have usually arrived; without
+them, the slowest voter would get all the blame.
+"""
 
 from __future__ import annotations
 

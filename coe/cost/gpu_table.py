@@ -7,7 +7,7 @@ edition is four times its 32-bit rate, as in the other editions. The rates of th
 rates of the RTX PRO 4500 and the Max-Q, have not been checked against a datasheet.
 
 `coe.cost.accelerators` looks rows up by name. A row's maker and compute capability decide which builds of torch and
-ONNX Runtime run on it (`coe.cost.gpu_builds`).
+ONNX Runtime run on it (`coe.cost.gpu_builds`), so a new version of either changes no row.
 """
 
 from __future__ import annotations

@@ -6,6 +6,9 @@ is still that of its kernel launches.
 
 Hard items are often long, so each model is priced on the items that a cascade sends to it. The same holds for hosted
 models, whose fees follow their tokens.
+
+Plans count tokens, but routers count characters, because a tokenizer would cost them more than the query does. Sizes do
+not affect a certificate.
 """
 
 from __future__ import annotations

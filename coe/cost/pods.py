@@ -2,6 +2,8 @@
 
 A pod costs its share of the machine's GPUs, or of its vCPUs if the machine has no GPU. Only one resource counts, so the
 shares of a machine's pods add up to at most one.
+
+The planner, the autoscaler and the bill treat such a pod like any instance type.
 """
 
 from __future__ import annotations

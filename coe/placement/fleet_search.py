@@ -14,6 +14,9 @@ fleets need no simulation:
 
 Queueing does not fit in a linear program, and cuts that steer the solver away from a slow plan can remove the best one.
 This search does not cover models with token rates, so the solver keeps its own retries.
+
+Keep a retry or a filter here only if a benchmark gets worse without it, or if it breaks ties toward fewer calls and
+routers. `benchmarks.planning.monotonicity` and `opponent` show the effect of a change.
 """
 
 from __future__ import annotations

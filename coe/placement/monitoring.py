@@ -1,4 +1,8 @@
-"""Capacity for audits and shadow mode. Monitoring never changes which cascade is chosen."""
+"""Capacity for audits and shadow mode. Monitoring never changes which cascade is chosen.
+
+The chosen cascade is placed again, with the reference model as an audit tier or in shadow mode. Both are fields of
+`Cascade`, so the planner and the simulator size them like any other cascade.
+"""
 
 from __future__ import annotations
 

@@ -1,4 +1,8 @@
-"""Sensitivity analysis: the cost of the chosen cascade with one constraint loosened, and at other loads."""
+"""Sensitivity analysis: the cost of the chosen cascade with one constraint loosened, and at other loads.
+
+A plan may be deployed where no data is, so `coe check` at once computes the costs at lower loads, which reports need.
+Sensitivities and higher loads wait until something asks for them.
+"""
 
 from __future__ import annotations
 

@@ -2,6 +2,8 @@
 
 Uploads, cluster folders and container images ask `upload_rule` about each file. The self-check and the examples in a
 plan use no value of the rows if there is a `withheld_reason`.
+
+Examples are replaced only in the plan, so students and certificates keep their fingerprints.
 """
 
 from __future__ import annotations

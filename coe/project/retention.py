@@ -3,6 +3,9 @@
 A query is deleted when it is older than `history_days`. A file that cannot lose single rows goes with its oldest
 query. The data that `coe.yaml` names always stays, as does every file that `coe` did not write. An export that is
 marked as kept stays until the next one.
+
+Git switches `coe.yaml` and not `.coe`, so data that another branch names stays too. Keeping every round that was once
+named would keep private rows forever.
 """
 
 from __future__ import annotations

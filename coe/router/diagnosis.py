@@ -1,5 +1,7 @@
 """Finds the cause of a missing vote or a full queue from the router's recent calls and its own delays.
 
+A report's hourly sums cannot tell a pause from an overload, so each lost answer gets its cause when it is lost.
+
 This module is pure: the current time is an argument.
 """
 

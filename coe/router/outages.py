@@ -2,6 +2,7 @@
 
 A model is down after `FAILURES` failed calls in a row, or at once if it is unresponsive or its only replica is gone. It
 is up again after one successful call, or `MEMORY_S` after its last failure, since only traffic shows a recovery.
+The calls to a model that is down are probes, for which no query waits.
 
 A query gets its cascade when its first tier starts to vote, and keeps it. The choice thus cannot depend on the query's
 own item, which the certificates require.

@@ -1,6 +1,8 @@
 """Detects a call that never returns, so that its replica can warn, or fail its health check and be replaced.
 
 A needless restart costs more than a late one, so the limit is far beyond both the SLO and the replica's own times.
+
+Only the replica can tell a hang from a cut link, so it decides on its own restart.
 """
 
 from __future__ import annotations

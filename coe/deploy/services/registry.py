@@ -1,6 +1,9 @@
 """A service's entries in the indexes. That on the head node gives it an ID, and that in `.coe` its files.
 
 A service on a new cluster takes over the entry in `.coe` of the one that it replaces, and with it the releases.
+
+The ID is random, since addresses change and repeat. The first service keeps the plain paths in `.coe`, so a project
+with one service needs no subfolders.
 """
 
 from __future__ import annotations

@@ -1,4 +1,9 @@
-"""A streaming parser for CSV files. It detects their separator and quoting, and can continue after malformed lines."""
+"""A streaming parser for CSV files. It detects their separator and quoting, and can continue after malformed lines.
+
+It uses Python's `csv` module in strict mode, because a lost row changes a certificate or a bill without any sign. A
+replacement must neither take a row for a comment nor merge rows after a lone quotation mark, as the readers of DuckDB
+and Arrow do. A legacy encoding is refused, since a wrong guess would change texts.
+"""
 
 from __future__ import annotations
 

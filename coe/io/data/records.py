@@ -3,6 +3,9 @@
 Queues, connections, hashes and splits treat it as one value. Its columns matter at both ends only: `column_of` finds their types
 in a file, `RecordReader` turns objects into records, and models get dicts (`as_dicts`) or the DataFrame that pandas would have
 read (`as_frame`).
+
+A data file does not record how it was parsed for training, so each runner converts a cell to the representation that
+its model's categories use.
 """
 
 from __future__ import annotations

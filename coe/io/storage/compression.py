@@ -1,4 +1,7 @@
-"""Compressed files, recognised by their first bytes: gzip, bzip2, xz, Zstandard, LZ4, and a ZIP archive of one file."""
+"""Compressed files, recognised by their first bytes: gzip, bzip2, xz, Zstandard, LZ4, and a ZIP archive of one file.
+
+xopen is not used, because it trusts the extension and lacks LZ4 and ZIP.
+"""
 
 from __future__ import annotations
 

@@ -1,4 +1,8 @@
-"""The test of whether a log of answers came from a given model."""
+"""The test of whether a log of answers came from a given model.
+
+A log replaces that model's outputs. If it has no scores, the model is served without them, so that the service does
+what was certified.
+"""
 
 from __future__ import annotations
 

@@ -4,6 +4,8 @@ With a calibration split, the search gets rows of its own. With cross-validation
 outputs of students that were trained without its fold. Either way, only the certificate's test reads its rows.
 
 Like the splits, both are drawn by content or by group, so they do not depend on the order of the file.
+
+Whatever runs a student again and compares its outputs must use only the held-out rows.
 """
 
 from __future__ import annotations

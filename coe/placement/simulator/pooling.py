@@ -4,6 +4,8 @@ The estimate is the percentile of all runs' queries together. Queues make succes
 its standard error comes from the percentiles of long sections of each run, as in the method of batch means.
 
 At high rates, a full run has up to a million queries. A shorter pilot run may accept a plan that is far from its SLO.
+
+Taking the worst of a few runs instead would let chance double the rent of a small fleet.
 """
 
 from __future__ import annotations

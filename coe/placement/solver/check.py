@@ -2,6 +2,9 @@
 
 `check` restates the constraints of `coe.placement.solver.milp` independently, so that a fault in either one is
 detected. Every plan must pass it. The other functions derive a solution's cost, utilization and latency.
+
+A new constraint belongs here, which makes all optimizers obey it. Add it to a search only so that the search finds the
+plans that satisfy it.
 """
 
 from __future__ import annotations

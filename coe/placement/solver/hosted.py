@@ -1,6 +1,10 @@
 """Hosted members: models of a cascade that are called through a priced API instead of running on rented nodes.
 
 `hosted_member` gives the planner its latency and mean price per call.
+
+A user's own servers and Serve deployments are hosted too. The bill counts whole servers or replicas, because a saving
+exists only once their owner has removed some. An LLM server that `coe` starts is placed instead, like any model that
+takes batches. It needs no second kind of replica, but a batch waits for its longest reply.
 """
 
 from __future__ import annotations

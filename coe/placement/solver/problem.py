@@ -1,4 +1,8 @@
-"""The placement problem and its solution, as plain values that are independent of any solver."""
+"""The placement problem and its solution, as plain values that are independent of any solver.
+
+Its offers include each node's disk and address (`PlacementProblem.with_node_charges`), so the optimizers minimize the
+invoice without knowing about them. Plans, budgets and ledgers keep the rent, which a bill can be checked against.
+"""
 
 from __future__ import annotations
 

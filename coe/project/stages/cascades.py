@@ -3,6 +3,8 @@
 The candidates come from a search, or from the explicit cascade that the key `cascade` describes. Every certification
 is recorded by `ErrorBudget`, because repeated tests on the same rows share one budget. After a change of costs, the
 cascades of earlier searches stay certified; see `coe.cascade.retesting`.
+
+A stored front is kept across upgrades until the user changes something, because a new test would spend error budget.
 """
 
 from __future__ import annotations

@@ -2,6 +2,9 @@
 
 No record is kept. A few bytes of each query remain, for exact latencies and accuracy
 (`coe.ledger.report.sums.queries`).
+
+The hourly sums record how much of the ledger they cover, so its lines can be sampled, moved or deleted without changing
+any total.
 """
 
 from __future__ import annotations
