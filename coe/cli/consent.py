@@ -22,7 +22,15 @@ def ask_first(folder: Path, *, yes: bool = False) -> None:
     from coe.opening import kind_of
     from coe.project.consent import agree, agree_to_folder, new_actions
     from coe.project.file import FILE
+    from coe.project.fleet_file import is_fleet, read_fleet
     from coe.project.folder import ProjectFolder
+
+    if is_fleet(folder):
+        set_project(folder)
+        for name in read_fleet(folder).projects:
+            ask_first(folder / name, yes=yes)
+        set_project(folder)
+        return
 
     set_project(folder)
     new = new_actions(folder, kind_of(ProjectFolder(folder)).actions)
@@ -44,6 +52,16 @@ def ask_first(folder: Path, *, yes: bool = False) -> None:
     else:
         remedy = "review the project's files, then answer yes or set COE_AGREE=1"
         raise InvalidInput(Problem(str(folder / FILE), "was not approved, so nothing was run or sent", remedy=remedy))
+
+
+def ask_before_deploying(folder: Path, *, yes: bool = False) -> None:
+    """Call `ask_first` for a project, and for the others of its fleet, which its deployment may have to plan."""
+    from coe.project.file import FILE
+    from coe.project.inherited_keys import inherited_keys
+
+    is_listed = bool(inherited_keys(folder / FILE))
+    ask_first(folder.absolute().parent if is_listed else folder, yes=yes)
+    set_project(folder)
 
 
 def _answer(found: str) -> str:

@@ -42,6 +42,7 @@ from coe.io.storage.parsing import LineNumbers
 from coe.io.storage.validation import validate
 from coe.project.by_class import MistakePrices, Prevalence
 from coe.project.entries import Places, TierEntry, as_tuple
+from coe.project.inherited_keys import PROJECTS, load_project_keys
 from coe.project.price_settings import PriceSettings
 from coe.project.promise import Promise, Seconds
 from coe.project.quantities import share
@@ -538,7 +539,13 @@ class ProjectFile(FrozenModel):
 
 def read_settings(path: Path) -> ProjectFile:
     """Read a user's `coe.yaml`. Raises `InvalidInput` with every mistake in it."""
-    keys, line_numbers = files.load_keys(path)
+    keys, line_numbers = load_project_keys(path)
+    if PROJECTS in keys:
+        listed = keys[PROJECTS]
+        example = f", such as {path.parent / str(listed[0])}" if isinstance(listed, list) and listed else ""
+        rule = "makes this folder a fleet, but this command or function takes one project"
+        raise InvalidInput(Problem(f"{path}: {PROJECTS}", rule, remedy=f"use the folder of a project{example}"))
+
     return parse_settings(path, keys, line_numbers)
 
 

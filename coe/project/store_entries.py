@@ -152,6 +152,12 @@ ENTRIES = (
         "Reports may lack their plans",
     ),
     StoreEntry(
+        ("served-fleet.yaml",),
+        "record",
+        "The deployed plan of a [fleet](../planning/fleets.md)",
+        "Its next plan may restart every project",
+    ),
+    StoreEntry(
         ("releases/",),
         "record",
         "The kept [releases](deploy.md#roll-back-a-release)",
@@ -218,7 +224,7 @@ ENTRIES = (
     ),
     # Caches
     StoreEntry(
-        ("plan.yaml", "cheapest-plan.yaml", "unmonitored-plan.yaml", "daily-cycle-plan.yaml"),
+        ("plan.yaml", "cheapest-plan.yaml", "unmonitored-plan.yaml", "daily-cycle-plan.yaml", "fleet-plan.yaml"),
         "cache",
         "The plan and its alternatives",
         is_drafted=True,

@@ -10,12 +10,12 @@ import os
 from collections.abc import Iterator
 from typing import Literal
 
-from coe.io.storage import files
 from coe.io.storage.migrations.project_file import equivalent_spellings, migrate_digests, migrate_users_file
 from coe.io.storage.validation import validate
 from coe.project.cache import digest, file_digest
 from coe.project.file import FILE, ProjectFile, parse_settings
 from coe.project.folder import ProjectFolder
+from coe.project.inherited_keys import load_project_keys
 from coe.project.written_keys import without_repeated_defaults
 from coe.types import Audits, FrozenModel, Member, Plan, Prices
 from coe.types.clients import ClientSettings
@@ -85,7 +85,7 @@ def with_current_settings(record: DeploymentRecord, project: ProjectFolder) -> D
         return record
 
     path = project.folder / FILE
-    keys, line_numbers = files.load_keys(path)
+    keys, line_numbers = load_project_keys(path)
     written = migrate_users_file(path, keys, line_numbers)
     settings = parse_settings(path, written, line_numbers)
 

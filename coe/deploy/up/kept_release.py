@@ -42,6 +42,7 @@ from coe.project.code_packages import travelling
 from coe.project.file import FILE, ProjectFile, read_kept_settings
 from coe.project.folder import Notify, ProjectFolder, service_name
 from coe.project.history import MAX_RELEASES, RECORD, RELEASES, SAMPLES, SOURCES, History, Release
+from coe.project.inherited_keys import inherited_keys
 from coe.project.project_data import ProjectData
 from coe.project.release_files import delete_unused_files, restore_files, store_file, store_text, stored_path
 from coe.project.stages.observations import stored_observations
@@ -315,10 +316,12 @@ def _open_release(project: ProjectFolder, folder: Path) -> Deployable:
 
 def _settings(project: ProjectFolder, kept: ProjectFile) -> ProjectFile:
     """Return the release's `coe.yaml`, with the current values of the settings that its plan does not depend on."""
+    current = project.file
+    inherited = inherited_keys(project.folder / FILE).keys() - kept.model_fields_set
+    kept = kept.model_copy(update={key: getattr(current, key) for key in inherited})
     if kept.prices is not None:
         kept.prices.resolve_in(project.folder)
 
-    current = project.file
     changes = {key: getattr(kept.service, key) for key in PLANNED_SERVICE_KEYS}
     if (tokens := current.service.access.tokens) is not None and not _is_inside(tokens):
         path = os.path.abspath(project.folder / tokens)

@@ -105,6 +105,7 @@ LAZY_KINDS = {
     "service": "coe.project.running:RunningService",
     "cluster": "coe.serving.cluster.local_cluster:ClusterState",
     "drift_state": "coe.serving.drift_state:DriftState",
+    "fleet_plan": "coe.types.fleets:FleetPlan",
     "job": "coe.types.jobs:Job",
     "deployment": "coe.deploy.services.deployment_record:DeploymentRecord",
     "round": "coe.project.stages.round_files:RoundSettings",

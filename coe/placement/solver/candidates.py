@@ -62,6 +62,8 @@ class PlanningInputs:
     """Whether such a voter may leave room on its node for other models."""
     member_targets: Mapping[str, float] = field(default_factory=dict)
     """The models with a target utilization of their own; see `coe.placement.automatic_target` and `schedule`."""
+    keeps_dominated_offers: bool = False
+    """Whether problems keep the offers that a plan of its own would never rent. Another project may leave room there."""
 
 
 class Acceptance(NamedTuple):
@@ -366,7 +368,8 @@ def _cluster_problems(
     fitted = with_fitted_shares(problem, cascade, inputs.profiles, workload, inputs.pins)
     for choice, variant in itertools.product(choices, filter(None, (problem, fitted))):
         restricted = replace(variant, routers=choice.offers, spare_routers=choice.spare)
-        yield without_dominated_offers(with_routers(restricted, choice.replicas, inputs.workload))
+        routed = with_routers(restricted, choice.replicas, inputs.workload)
+        yield routed if inputs.keeps_dominated_offers else without_dominated_offers(routed)
 
 
 def _at_marginal_prices(offers: Sequence[Offer]) -> tuple[Offer, ...]:
