@@ -38,7 +38,7 @@ class CoeRunner:
         placement = Placement(member=NAME, node_type=offer.node_type, batch_size=batch_size, share=1.0, **load)
 
         pool = planned_pool(network, folder, engine)
-        self._runner = loaded(pool, placement, str(folder.parent), replica_device(placement, offer))
+        self._runner = loaded(pool, placement, str(folder.parent), replica_device(placement, offer), _refuse)
 
     def prepare(self, items: Sequence[Any]) -> Any:
         """Return texts as a batch, or the crops of image files."""
@@ -90,6 +90,11 @@ def planned_pool(network: Network, folder: Path, engine: str | None) -> Pool:
 def this_machine() -> Offer:
     """Return the offer of `machines: here`, with its first GPU type."""
     return offers_here({HERE: 1.0}, hardware())[0]
+
+
+def _refuse(alert: str) -> None:
+    """Fail if a replica does not run as planned, so that no fallback is timed under the planned engine's name."""
+    raise RuntimeError(alert)
 
 
 def _as_batch(items: Sequence[Any]) -> Any:

@@ -3,10 +3,13 @@
     python -m benchmarks.gpu.network_speed $DATA/text_banking77 [--baseline CHECKOUT] [--engine NAME] [--json OUT]
 
 coe       A replica's runner, as a default plan loads it once float16 is certified.
-baseline  The same in another checkout, such as a `git worktree` of the previous release.
+          With `--engine cuda_graphs`, it packs texts and replays CUDA graphs.
+padded    That runner with `engine: torch`, which pads texts in groups of similar length.
+baseline  The default runner in another checkout, such as a `git worktree` of the previous release.
 float32   Eager transformers or timm, with torch's defaults, which allow TF32 in convolutions.
 float16   The same in float16. Image models are channels-last, and normalize on the GPU.
-compiled  That with `torch.compile`, by default in the mode that uses CUDA graphs.
+sorted    Texts only: float16, with each batch sorted by length and divided into passes of 64.
+compiled  float16 with `torch.compile`, by default in the mode that uses CUDA graphs.
 estimate  The planner's estimate for `coe`, which does not use the GPU.
 
 A time runs from raw texts, or from decoded uint8 crops of 224 pixels, to probabilities on the host. It includes
@@ -37,9 +40,10 @@ from typing import NamedTuple
 from benchmarks.figures import publish, save
 from benchmarks.gpu.machine import add_common_options, require_gpu
 from benchmarks.gpu.networks import BERT, NETWORKS, save_network
-from benchmarks.gpu.workers import BASELINE, COE, COMPILED, ESTIMATE, FLOAT16, FLOAT32, Settings, Worker
+from benchmarks.gpu.workers import BASELINE, COE, COMPILED, ESTIMATE, FLOAT16, FLOAT32, PADDED, SORTED, Settings, Worker
 
-CONTENDERS = (COE, BASELINE, FLOAT32, FLOAT16, COMPILED, ESTIMATE)
+CONTENDERS = (COE, PADDED, BASELINE, FLOAT32, FLOAT16, SORTED, COMPILED, ESTIMATE)
+FOR_TEXTS = (PADDED, SORTED)
 SIZES = (1, 4, 16, 64, 256)
 ROUNDS = 3
 
@@ -128,8 +132,9 @@ def _start_workers(
 
     workers = []
     for network, contender in product(networks, contenders):
-        workers.append(Worker(network, contender, settings))
-        stack.callback(workers[-1].stop)
+        if NETWORKS[network].is_text or contender not in FOR_TEXTS:
+            workers.append(Worker(network, contender, settings))
+            stack.callback(workers[-1].stop)
 
     for worker in workers:
         worker.wait_until_ready(start_s + limit_s)

@@ -13,6 +13,8 @@ from numpy.typing import NDArray
 
 from benchmarks.gpu.networks import CLASSES, MAX_TOKENS, Network
 
+SORTED_PASS_TEXTS = 64
+
 
 class PlainTexts:
     """Tokenizes a batch, pads it to its longest text, and runs it in one pass."""
@@ -34,10 +36,25 @@ class PlainTexts:
     @torch.inference_mode()
     def predict(self, texts: list[str]) -> NDArray[np.float32]:
         """Return the probabilities."""
+        return self._logits(texts).float().softmax(dim=1).cpu().numpy()
+
+    def _logits(self, texts: list[str]) -> torch.Tensor:
         # The tokenizer builds arrays much faster than tensors.
         arrays = self._tokenizer(texts, padding=True, truncation=True, max_length=MAX_TOKENS, return_tensors="np")
         inputs = {name: torch.from_numpy(array).to(self._device) for name, array in arrays.items()}
-        return self._model(**inputs).logits.float().softmax(dim=1).cpu().numpy()
+        return self._model(**inputs).logits
+
+
+class SortedTexts(PlainTexts):
+    """Sorts a batch by length, and runs it in passes of a fixed number of texts, as sentence-transformers does."""
+
+    @torch.inference_mode()
+    def predict(self, texts: list[str]) -> NDArray[np.float32]:
+        """Return the probabilities. All passes are launched before any is read."""
+        order = np.argsort([len(text) for text in texts])
+        passes = np.split(order, range(SORTED_PASS_TEXTS, len(texts), SORTED_PASS_TEXTS))
+        logits = torch.cat([self._logits([texts[row] for row in rows]) for rows in passes])
+        return logits.float().softmax(dim=1).cpu().numpy()[np.argsort(order)]
 
 
 class PlainImages:
@@ -76,11 +93,13 @@ class PlainImages:
         return self._model(inputs).float().softmax(dim=1).cpu().numpy()
 
 
-def plain_runner(network: Network, folder: Path, device: str, precision: str, compile_mode: str | None) -> Any:
+def plain_runner(
+    network: Network, folder: Path, device: str, precision: str, compile_mode: str | None, *, sorts: bool = False
+) -> Any:
     """Return a network's `PlainTexts` or `PlainImages`. `compile_mode` is that of `torch.compile`, or None."""
     torch.set_num_threads(1)
     dtype = getattr(torch, precision)
 
     if network.is_text:
-        return PlainTexts(folder, device, dtype, compile_mode)
+        return (SortedTexts if sorts else PlainTexts)(folder, device, dtype, compile_mode)
     return PlainImages(network, device, dtype, compile_mode)

@@ -21,9 +21,11 @@ from typing import Any
 from benchmarks.gpu.networks import NETWORKS, make_items
 
 COE = "coe"
+PADDED = "padded"
 BASELINE = "baseline"
 FLOAT32 = "float32"
 FLOAT16 = "float16"
+SORTED = "sorted"
 COMPILED = "compiled"
 ESTIMATE = "estimate"
 
@@ -164,16 +166,17 @@ def _load_runner(name: str, contender: str, settings: Settings) -> Any:
         assert "coe" not in sys.modules, "the baseline's package must be the first to be imported"
         sys.path.insert(0, str(settings.baseline))
 
-    if contender in (COE, BASELINE):
+    engines = {COE: settings.engine, PADDED: "torch", BASELINE: None}
+    if contender in engines:
         from benchmarks.gpu.coe_runner import CoeRunner
 
-        return CoeRunner(network, folder, max(settings.sizes), settings.engine if contender == COE else None)
+        return CoeRunner(network, folder, max(settings.sizes), engines[contender])
 
     from benchmarks.gpu.plain_runners import plain_runner
 
     precision = "float32" if contender == FLOAT32 else "float16"
     compile_mode = settings.compile_mode if contender == COMPILED else None
-    return plain_runner(network, folder, settings.device, precision, compile_mode)
+    return plain_runner(network, folder, settings.device, precision, compile_mode, sorts=contender == SORTED)
 
 
 def _estimator(name: str, settings: Settings) -> Timer:

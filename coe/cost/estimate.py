@@ -29,7 +29,7 @@ from coe.cost.machines import laptop
 from coe.types import BatchTiming, Offer, Profile
 from coe.types.base import ExtendedModel
 from coe.types.provenance import GIVEN_MACHINE as GIVEN_MACHINE
-from coe.types.shapes import Buckets, GraphUse, Shape
+from coe.types.shapes import Buckets, GraphUse
 from coe.types.sizes import WorkBySize
 from coe.types.variants import Engine, HalfPrecision, Precision, Variant
 
@@ -56,6 +56,8 @@ COUNTED_ERROR = 2.0
 `python -m benchmarks.planning.gpu_estimates` finds 1.8 for nine of ten times; the rest is for the host's part."""
 SCALED_ERROR = 3.0
 """The error factor of an estimate for a GPU that rests on a CPU's time, wholly or for its unknown operators."""
+COMPILE_S = 60.0
+"""The time in which a new node compiles a network with torch.compile (assumed)."""
 HOP_S = 0.003
 """The overhead of a call to a replica on another machine of the same zone."""
 HEADROOM = 1.5
@@ -158,6 +160,11 @@ class CoreTimes(ExtendedModel):
         return half if gpu_time.supports(gpu, half) else self.variant
 
     @property
+    def start_s(self) -> float:
+        """The time to load the model, and to compile it if its entry says so."""
+        return self.load_s + (COMPILE_S if self.engine == "compile" else 0.0)
+
+    @property
     def buckets(self) -> Buckets | None:
         """The shapes that are replayed from CUDA graphs. None if every pass runs eagerly."""
         return None if self.graphs is None else self.graphs.buckets
@@ -180,13 +187,17 @@ class CoreTimes(ExtendedModel):
         if graphs is None or graphs.buckets is None or self.work is None:
             return graphs
 
-        sizes = {shape.size for shape in graphs.buckets.shapes()}
-        kept = [size for size in sizes if gpu_time.replay_s(self.work, gpu, variant, size / graphs.item_size)]
+        if graphs.is_packed and (gpu.capability is None or variant.engine != "torch"):  # see `Texts._packs_on_gpu`
+            return None
+
+        shapes = graphs.buckets.shapes()
+        kept = [one.size for one in shapes if gpu_time.replay_s(self.work, gpu, variant, graphs.computed_items(one))]
         return graphs.model_copy(update={"buckets": graphs.buckets.up_to(size=max(kept)) if kept else None})
 
     def as_run_today(self) -> CoreTimes:
-        """Return the times of the model as the user's own code runs it on a GPU: in `precision`, and eagerly."""
-        return self.model_copy(update={"gpu_precision": None, "graphs": None if self.buckets else self.graphs})
+        """Return the times of the model as the user's own code runs it on a GPU: in `precision`, padded and eagerly."""
+        graphs = None if self.graphs is None or self.graphs.passes_differ else self.graphs
+        return self.model_copy(update={"gpu_precision": None, "graphs": graphs})
 
     def passes_of(self, batch_size: int) -> tuple[float, ...]:
         """Return the passes of a batch on a GPU. See `gpu_passes`."""
@@ -199,8 +210,10 @@ class CoreTimes(ExtendedModel):
             return self.memory_gib
 
         eager_items = max(self.passes_of(batch_size))
-        shapes = self._captured_shapes(batch_size)
-        if self.graphs is None or not shapes:
+        if self.graphs is not None and self.graphs.is_packed:
+            eager_items = max(shape.size for shape in self.graphs.passes_of(batch_size)) / self.graphs.item_size
+
+        if self.graphs is None or not (shapes := self.graphs.captured_shapes(batch_size)):
             return self.memory_gib + work.activations_gib(eager_items, self.precision)
 
         # The graphs have a pool of their own, and the largest also runs eagerly, for comparison.
@@ -208,13 +221,6 @@ class CoreTimes(ExtendedModel):
         activations_gib = work.activations_gib(graph_items + max(graph_items, eager_items), self.precision)
         driver_gib = len(shapes) * work.calls * gpu_time.GRAPH_KERNEL_BYTES / gpu_time.GIB
         return self.memory_gib + activations_gib + driver_gib
-
-    def _captured_shapes(self, batch_size: int) -> list[Shape]:
-        if self.graphs is None or self.graphs.buckets is None:
-            return []
-
-        rows = sum(shape.rows for shape in self.graphs.passes_of(batch_size))
-        return self.graphs.buckets.up_to(rows=rows).shapes()
 
     def total_s(self, batch_size: int) -> float:
         """Mean seconds of a batch of a timed size on one core, with its waiting."""
@@ -276,7 +282,7 @@ def estimated(times: CoreTimes, offer: Offer, speed: Speed, date: str) -> Profil
             for size, s in seconds.items()
         ),
         memory_gib=times.memory_gib + beside,
-        load_s=times.load_s,
+        load_s=times.start_s,
         hop_p99_s=HOP_S,
         origin="estimated",
         error_factor=speed.error_factor,
@@ -306,6 +312,8 @@ def _from_work(times: CoreTimes, offer: Offer, gpu: accelerators.Accelerator, da
     unknown = ", ".join(times.work.unknown_operators if times.work else ())
     exception = f" (except {unknown}, scaled from a CPU)" if unknown else ""
     graphs = ", with CUDA graphs" if times.buckets else ""
+    packed = ", without padding" if times.graphs and times.graphs.is_packed else ""
+    basis = _basis_of_rate(gpu, times.precision)
     error_factor = SCALED_ERROR if unknown else COUNTED_ERROR
 
     timings = []
@@ -321,11 +329,11 @@ def _from_work(times: CoreTimes, offer: Offer, gpu: accelerators.Accelerator, da
         accelerator=offer.accelerator,
         timings=tuple(timings),
         memory_gib=times.memory_gib,
-        load_s=times.load_s,
+        load_s=times.start_s,
         hop_p99_s=HOP_S,
         origin="estimated",
         error_factor=error_factor,
-        source=f"counted operations in {times.variant}{exception}{graphs}, and {_basis_of_rate(gpu, times.precision)}",
+        source=f"counted operations in {times.variant}{exception}{packed}{graphs}, and {basis}",
         date=date,
         code=times.code,
         decodes_in_threads=times.decodes_in_threads,
@@ -350,6 +358,9 @@ def _device_times_s(times: CoreTimes, gpu: accelerators.Accelerator) -> dict[int
         return {}
 
     def batch_s(size: int) -> float:
+        if times.graphs is not None and times.graphs.is_packed:
+            return _with_graphs_s(times, gpu, size)
+
         eager_s = sum(gpu_time.batch_s(work, gpu, times.variant, items) or 0.0 for items in times.passes_of(size))
         return min(eager_s, _with_graphs_s(times, gpu, size))
 
@@ -367,16 +378,16 @@ def _device_times_s(times: CoreTimes, gpu: accelerators.Accelerator) -> dict[int
 
 
 def _with_graphs_s(times: CoreTimes, gpu: accelerators.Accelerator, batch_size: int) -> float:
-    """Return the time of a batch whose passes are padded to their buckets; infinite for a model without any."""
+    """Return the time of a batch whose passes are padded to their buckets; infinite for a model without such passes."""
     graphs = times.graphs
-    if graphs is None or graphs.buckets is None or times.work is None:
+    if graphs is None or not graphs.passes_differ or times.work is None:
         return math.inf
 
     total_s = 0.0
     for shape in graphs.passes_of(batch_size):
-        bucket = graphs.buckets.shape_for(*shape)
+        bucket = None if graphs.buckets is None else graphs.buckets.shape_for(*shape)
         pass_s = gpu_time.batch_s if bucket is None else gpu_time.replay_s
-        total_s += pass_s(times.work, gpu, times.variant, (bucket or shape).size / graphs.item_size) or math.inf
+        total_s += pass_s(times.work, gpu, times.variant, graphs.computed_items(bucket or shape)) or math.inf
     return total_s
 
 

@@ -15,6 +15,8 @@ WrittenEngine = Literal["torch", "cuda_graphs", "compile", "onnxruntime", "tenso
 
 GRAPHS_BY_DEFAULT = False
 """Whether every network in torch uses CUDA graphs. That needs a pass of `make test-gpu` on a real GPU."""
+PACKING_BY_DEFAULT = False
+"""Whether encoders with CUDA graphs join their texts unless `engine` is written. That needs the same pass."""
 
 _KEYS = ("precision", "engine")
 

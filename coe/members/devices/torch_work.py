@@ -138,6 +138,9 @@ class _Counter(TorchDispatchMode):  # type: ignore[misc]
                 tally.flops += flops
         elif name.startswith("_scaled_dot_product"):
             tally.flops += 2 * (args[0].numel() + output.numel()) * args[1].shape[-2]
+        elif name == "tiled_attention":
+            tile_starts, _, text_lengths = args[3:6]
+            tally.flops += 4 * output.shape[2:].numel() * int((tile_starts.diff() * text_lengths[:-1]).sum())
         elif name in _FUSED_LAYERS:
             self._add_fused_layer(name, args)
         elif name in _CELLS:

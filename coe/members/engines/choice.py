@@ -11,7 +11,7 @@ import json
 import logging
 import shutil
 import time
-from collections.abc import Sequence
+from collections.abc import Callable, Sequence
 from contextlib import suppress
 from importlib import metadata
 from importlib.util import find_spec
@@ -28,6 +28,7 @@ from coe.members.devices.local_hardware import cpu_name
 from coe.members.engines.base import Engine, Inputs, are_equal, size_bytes, tolerance
 from coe.members.engines.exported import HostEngine, as_arrays, export, in_onnxruntime, in_openvino
 from coe.members.engines.in_torch import in_torch
+from coe.members.engines.packed import PACKED
 from coe.members.hub.source import in_a_line
 from coe.members.remote import locked
 from coe.utils.release import release_id
@@ -46,11 +47,18 @@ def _of_graph(name: str, graph: Path, member: str) -> HostEngine:
     return in_openvino(graph) if name == "openvino" else in_onnxruntime(graph, member, tensorrt=name == "tensorrt")
 
 
-def chosen_engine(network: Any, wanted: str, fingerprint: str, probes: Sequence[Inputs], member: str = "") -> Engine:
+def chosen_engine(
+    network: Any,
+    wanted: str,
+    fingerprint: str,
+    probes: Sequence[Inputs],
+    member: str = "",
+    packed: Callable[[], Engine] | None = None,
+) -> Engine:
     """Return the engine that is wanted, or a CPU's fastest in float32.
 
     The `probes` are inputs of several shapes, on which outputs must be equal. The first is traced, and all but the last
-    are timed.
+    are timed. For a network that can join its texts, `packed` makes that engine.
 
     Raises:
         ValueError: An engine that is named cannot be used.
@@ -61,11 +69,14 @@ def chosen_engine(network: Any, wanted: str, fingerprint: str, probes: Sequence[
         return plain
     if wanted != "fastest":
         return _kept(network, [wanted], fingerprint, probes, member)
+
     others = [name for name in ("onnxruntime", "openvino") if find_spec(name) and find_spec("onnx")]
+    if packed is not None:
+        others.append(PACKED)
     if not others or weight.dtype != torch.float32 or size_bytes(network) not in EXPORTED_BYTES:
         return plain
     try:
-        return _kept(network, ["torch", *others], fingerprint, probes, member)
+        return _kept(network, ["torch", *others], fingerprint, probes, member, packed)
     except (OSError, CoeError) as error:
         log.warning(
             "the model runs in torch, possibly slower than planned, because its exported graph cannot be saved: %s",
@@ -74,30 +85,50 @@ def chosen_engine(network: Any, wanted: str, fingerprint: str, probes: Sequence[
         return plain
 
 
-def _kept(network: Any, names: Sequence[str], fingerprint: str, probes: Sequence[Inputs], member: str) -> Engine:
+def _kept(
+    network: Any,
+    names: Sequence[str],
+    fingerprint: str,
+    probes: Sequence[Inputs],
+    member: str,
+    packed: Callable[[], Engine] | None = None,
+) -> Engine:
     """The fastest of these engines, as it was measured on this machine before, or is now."""
     versions = [_version(name) for name in ("torch", "transformers", "timm", "peft", "onnx", *names)]
     key = json.dumps([fingerprint, release_id(), cpu_name(), names, versions])
     folder = cache_path("engines") / hashlib.sha256(key.encode()).hexdigest()[:20]
     graph, note = folder / "model.onnx", folder / "choice.json"
 
-    def as_noted() -> Engine:
-        name, speedup = json.loads(note.read_bytes())
-        note.touch()
+    def build(name: str) -> Engine:
         if name == "torch":
             return in_torch(network)
+        if name == PACKED and packed is not None:
+            return packed()
 
         engine = _of_graph(name, graph, member)
         engine.name = name
-        engine.speedup = speedup
         engine.original = in_torch(network)
+        return engine
+
+    def export_and_build(name: str) -> Engine:
+        if name in OF_GRAPHS and not graph.exists():
+            export(network, as_arrays(probes[0]), graph)
+        return build(name)
+
+    def as_noted() -> Engine:
+        name, speedup = json.loads(note.read_bytes())
+        note.touch()
+
+        engine = build(name)
+        engine.speedup = speedup
         return engine
 
     with locked(note):
         with suppress(Exception):  # not measured yet, or damaged
             return as_noted()
         _remove_unused(folder)
-        seconds, failure = _race(network, graph, names, probes, member)
+        graph.unlink(missing_ok=True)
+        seconds, failure = _race(network, names, export_and_build, probes)
         best = min((name for name in names if name in seconds), key=seconds.__getitem__, default=None)
         if best not in OF_GRAPHS:
             graph.unlink(missing_ok=True)
@@ -108,18 +139,15 @@ def _kept(network: Any, names: Sequence[str], fingerprint: str, probes: Sequence
 
 
 def _race(
-    network: Any, graph: Path, names: Sequence[str], probes: Sequence[Inputs], member: str
+    network: Any, names: Sequence[str], build: Callable[[str], Engine], probes: Sequence[Inputs]
 ) -> tuple[dict[str, float], str]:
     """Return the CPU seconds of torch and of each engine with equal outputs, and why the last other one failed."""
     runs, failure = {"torch": in_torch(network).run}, "its outputs differ from those of torch"
     expected = [runs["torch"](inputs) for inputs in probes]
     within = tolerance(next(network.parameters()).dtype)
-    graph.unlink(missing_ok=True)
-    for name in (name for name in names if name in OF_GRAPHS):
+    for name in (name for name in names if name != "torch"):
         try:
-            if not graph.exists():
-                export(network, as_arrays(probes[0]), graph)
-            run = _of_graph(name, graph, member).run
+            run = build(name).run
             if all(are_equal(run(inputs), outputs, within) for inputs, outputs in zip(probes, expected, strict=True)):
                 runs[name] = run
         except OSError, Unavailable:

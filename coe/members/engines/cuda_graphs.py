@@ -122,7 +122,7 @@ class CudaGraphs:
         for shape in reversed(shapes):
             inputs = examples(shape, 1)
             pairs = zip(buffers, inputs.tensors, strict=True)
-            views = [buffer[: tensor.numel()].view(tensor.shape) for buffer, tensor in pairs]
+            views = [buffer[: tensor.numel()].view(tensor.shape).copy_(tensor) for buffer, tensor in pairs]
             self._graphs[shape.rows, inputs.row_format] = _capture(engine, inputs, views, pool)
 
             # A module may replace a cached tensor later, while this graph still reads it.

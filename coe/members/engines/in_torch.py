@@ -80,10 +80,13 @@ class TorchEngine(Engine):
 
     def _launch(self, inputs: Any, rows: int | None) -> Callable[[], Outputs]:
         host = HostInputs.of(inputs, rows, for_gpu=self.device == "cuda")
+        return partial(self.without_overflows, host, self._start(host))
+
+    def _start(self, inputs: HostInputs) -> Callable[[], NDArray[np.float32]]:
+        """Launch the module's pass, and return the function that waits for its outputs."""
         with torch.inference_mode():
-            outputs = None if self.graphs is None else self.graphs.replay(host)
-            download = _Download(outputs or self.forward(host, host.copied_to(self.device)), self.device)
-        return partial(self.without_overflows, host, download.values)
+            outputs = None if self.graphs is None else self.graphs.replay(inputs)
+            return _Download(outputs or self.forward(inputs, inputs.copied_to(self.device)), self.device).values
 
     def forward(self, inputs: HostInputs, tensors: Sequence[Any]) -> DeviceOutputs:
         """Launch the kernels of a pass, for copies of its tensors on the device."""
@@ -150,7 +153,7 @@ class TorchEngine(Engine):
 
         self.graphs = None
         self._prefer_channels_last(partial(examples, Shape(2, buckets.tokens[0]), 1))
-        if obstacle := capture_obstacle(self, buckets, examples):
+        if obstacle := self._capture_obstacle(buckets, examples):
             log.info("the model runs without CUDA graphs, because %s", obstacle)
             return ""
 
@@ -164,6 +167,9 @@ class TorchEngine(Engine):
 
         torch.cuda.empty_cache()  # only here is the error gone, and with it the graphs
         return failure
+
+    def _capture_obstacle(self, buckets: Buckets, examples: Examples) -> str:
+        return capture_obstacle(self, buckets, examples)
 
     def drop_graphs(self) -> bool:
         """Free the graphs' memory, and return whether there were any."""

@@ -11,6 +11,8 @@ from coe.types.shapes import Buckets, PassCosts
 
 _CUT_TOKENS = np.array([8, *(length * 2**power for power in range(12) for length in (12, 16))])
 """The lengths after which `bucket_groups` may end a group. Those of the buckets are among them."""
+MAX_PADDED_TOKENS = 2**18
+"""The size of a pass's arrays on the host before they are joined."""
 
 
 def groups(
@@ -22,12 +24,22 @@ def groups(
     """
     order = np.argsort(lengths, kind="stable")
     rising = np.asarray(lengths)[order]
-    least = np.zeros(len(order) + 1)  # the cost of the shortest n texts
+    least = np.full(len(order) + 1, np.inf)  # the cost of the shortest n texts
+    least[0] = 0
     start = np.zeros(len(order) + 1, dtype=np.int64)  # the first text of their last group
-    for end, longest in enumerate(rising.tolist(), start=1):
+
+    # Only the limit can be a reason to separate texts of one length.
+    ends = np.arange(1, len(order) + 1)
+    if len(order) * rising.max(initial=1) <= most_tokens:
+        ends = ends[np.diff(rising, append=-1) != 0]
+
+    for end, longest in zip(ends.tolist(), rising[ends - 1].tolist(), strict=True):
         first = max(end - max(1, most_tokens // max(1, longest)), 0 if may_pad else int(rising.searchsorted(longest)))
         costs = least[first:end] + call_tokens + longest * np.arange(end - first, 0, -1)
-        start[end], least[end] = first + costs.argmin(), costs.min()
+        cheapest = costs.argmin()
+        start[end] = first + cheapest
+        least[end] = costs[cheapest]
+
     found, end = [], len(order)
     while end:
         found.append(order[start[end] : end])
@@ -66,6 +78,21 @@ def bucket_groups(lengths: IntArray, buckets: Buckets, costs: PassCosts, most_to
         start = best[end][1]
         passes += np.array_split(order[start:end], -(-(end - start) // max_rows(end)))
         end = start
+    return passes
+
+
+def packed_groups(lengths: IntArray, most_tokens: int) -> list[IntArray]:
+    """Return the rows of each pass of joined texts. A pass has at most `most_tokens`, or one text."""
+    if lengths.sum() <= most_tokens and len(lengths) * lengths.max() <= MAX_PADDED_TOKENS:
+        return [np.arange(len(lengths))]
+
+    passes = []
+    rest = np.argsort(-lengths, kind="stable")
+    while len(rest):
+        n_fitting = int(lengths[rest].cumsum().searchsorted(most_tokens, side="right"))
+        n_rows = max(1, min(n_fitting, MAX_PADDED_TOKENS // max(1, int(lengths[rest[0]]))))
+        passes.append(rest[:n_rows])
+        rest = rest[n_rows:]
     return passes
 
 

@@ -17,6 +17,7 @@ from coe.members.engines.base import Network
 from coe.members.engines.in_torch import in_torch
 from coe.members.hub import checkpoint
 from coe.members.hub.classes import ClassMap
+from coe.members.hub.packed_encoder import PackedEncoder, packed_embedder
 from coe.members.hub.texts import Texts
 from coe.members.hub.tokenizing import Sequences
 from coe.members.interface import BatchReply
@@ -65,6 +66,9 @@ class StudentEncoder(Texts):
 
     def _network(self, device: str = "cpu") -> Network:
         return mean_pooled(self._model(self.dtype, device))
+
+    def _packed_network(self, model: Any) -> PackedEncoder:
+        return packed_embedder(model)
 
     def _probabilities(self, outputs: NDArray[np.float32]) -> Probabilities:
         return self._head.predict(outputs)

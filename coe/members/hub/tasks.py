@@ -6,7 +6,7 @@ import copy
 import io
 import itertools
 from abc import ABC, abstractmethod
-from collections.abc import Iterable, Iterator, Mapping, Sequence
+from collections.abc import Callable, Iterable, Iterator, Mapping, Sequence
 from concurrent.futures import ThreadPoolExecutor
 from contextlib import suppress
 from functools import cached_property
@@ -76,8 +76,9 @@ class Task(ABC):
         self.dtype = target.dtype
         self.size_bytes = 0
         self._loaded_network: Network | None = None
-        self.wanted_engine: str = "torch" if source.options.engine == "cuda_graphs" else source.options.engine
-        self._threads = spare_threads() if self.device == "cpu" and source.options.engine != "compile" else 1
+        engine = "compile" if target.variant.engine == "compile" else source.options.engine  # a plan may choose it
+        self.wanted_engine: str = "torch" if engine == "cuda_graphs" else engine
+        self._threads = spare_threads() if self.device == "cpu" and engine != "compile" else 1
         if source.graph is not None:
             self.reference = "its unbatched graph"
         self.cut = score_cut(source.member, pool)
@@ -139,9 +140,13 @@ class Task(ABC):
         self._prepare(network)
         self.size_bytes = size_bytes(network)
         self._fit(network.model)
+        self.engine = self._choose_engine(network)
+
+    def _choose_engine(self, network: Network, packed: Callable[[], Engine] | None = None) -> Engine:
+        source = self.source
         wanted, code = self.wanted_engine, fingerprint(source.member, source.base_dir)
         try:
-            self.engine = chosen_engine(network, wanted, code, self._probes(), source.member.name)
+            return chosen_engine(network, wanted, code, self._probes(), source.member.name, packed)
         except ValueError as error:
             raise source.invalid(f"cannot run with `engine: {wanted}`", str(error), "write `engine: torch`") from error
 

@@ -3,36 +3,41 @@
 from __future__ import annotations
 
 import logging
-from collections.abc import Iterator, Mapping, Sequence
+from collections.abc import Callable, Iterator, Mapping, Sequence
 from contextlib import contextmanager, suppress
-from functools import cached_property
+from functools import cached_property, partial
 from itertools import chain
 from typing import Any
 
 import numpy as np
+import torch
 from numpy.typing import NDArray
 
 from coe.errors import Remedy
 from coe.io.data.labels import listed, softmax
 from coe.io.storage.proposed_keys import ModelKeys
+from coe.members.devices import torch_work
 from coe.members.devices.assignment import is_out_of_memory
-from coe.members.engines.base import Inputs, Network, Outputs, are_equal, tolerance
-from coe.members.engines.cuda_graphs import CudaGraphs
+from coe.members.engines.base import Engine, Inputs, Network, Outputs, are_equal, tolerance
+from coe.members.engines.cuda_graphs import FLOAT32_TOLERANCE, CudaGraphs
 from coe.members.engines.exported import HostEngine
 from coe.members.engines.host_inputs import HostInputs
-from coe.members.engines.in_torch import TorchEngine
+from coe.members.engines.in_torch import TorchEngine, in_torch
+from coe.members.engines.packed import PACKED, PackedEngine
 from coe.members.engines.target import Target
 from coe.members.hub import checkpoint
 from coe.members.hub.classes import ClassMap, class_words
-from coe.members.hub.lengths import bucket_groups, groups, padded_passes, typical_lengths
-from coe.members.hub.source import Source
+from coe.members.hub.lengths import bucket_groups, groups, packed_groups, padded_passes, typical_lengths
+from coe.members.hub.packed_encoder import PackedEncoder, is_packable, packed_classifier
+from coe.members.hub.source import Source, in_a_line
 from coe.members.hub.tasks import Task
 from coe.members.hub.tokenizing import MAX_WINDOWS, Sequences, TextCapacity, TextEncoder, TokenRow
 from coe.members.interface import BatchReply
 from coe.members.label_scores import sigmoid_scores
 from coe.members.preprocessing import Step
 from coe.types import IntArray, Pool, Probabilities
-from coe.types.shapes import Buckets, GraphUse, PassCosts, Shape
+from coe.types.shapes import MAX_BUCKET_SIZE, Buckets, GraphUse, PassCosts, Shape, packed_shape
+from coe.types.variants import PACKING_BY_DEFAULT
 
 log = logging.getLogger("coe.member")
 
@@ -46,6 +51,7 @@ BERT_WIDTH = 768
 MAX_TOKENS = {"cpu": 1024, "cuda": 32_768}
 WARM_UP_TOKENS = 512
 """The longest text of a warm-up, unless `max_length` is set. A whole context may not fit, and may never be needed."""
+COUNTED_ROWS = 4
 SENTENCE = "the film was not very good and my card has still not come after a week of waiting"
 _USE_REJECT = "write `long_texts: reject`"
 
@@ -69,6 +75,7 @@ class Texts(Task):
         self._may_pad = self._may_group = True
         self._max_pass_tokens = dict(MAX_TOKENS)
         self._loaded_encoder: TextEncoder | None = None
+        self._packing_failure = ""
 
         self._uses_windows = source.options.long_texts == "windows"
         if self._uses_windows:
@@ -195,7 +202,7 @@ class Texts(Task):
     def gpu_passes(self, items: Sequence[Any], batch_sizes: Sequence[int]) -> Mapping[int, tuple[float, ...]]:
         """Return the passes in which a GPU would run typical batches of these texts, with their padding."""
         lengths = self._sequence_lengths(items)
-        return {size: padded_passes(lengths, size, lambda own: self._groups(own, "cuda")) for size in batch_sizes}
+        return {size: padded_passes(lengths, size, partial(self._eager_groups, device="cuda")) for size in batch_sizes}
 
     def _sequence_lengths(self, items: Sequence[Any]) -> IntArray:
         """Return the computed tokens of each sequence of each item, of shape (items, sequences); 0 for none."""
@@ -211,7 +218,15 @@ class Texts(Task):
         engine, device = self.engine, self.device
         output = engine.run(self._padded(self._rows(self.made_up())[:1]))
 
-        self.engine = HostEngine(engine.name, lambda inputs: output.repeat(len(inputs["input_ids"]), 0), engine.width)
+        packed = self._packed_engine(self._loaded_network) if self._loaded_network and self._packs_on_gpu else None
+        buckets = Buckets.for_packed_texts()
+
+        def repeat_output(inputs: Inputs) -> NDArray[np.float32]:
+            if packed is not None:
+                packed.joined(inputs, buckets)
+            return output.repeat(len(inputs["input_ids"]), 0)
+
+        self.engine = HostEngine("torch" if packed is None else PACKED, repeat_output, engine.width)
         self.device = "cuda"
         try:
             yield
@@ -258,11 +273,94 @@ class Texts(Task):
     def _rows(self, items: Sequence[Any]) -> list[TokenRow]:
         return [row for sequences in self._encoder.encode(items) for row in sequences]
 
+    # --- Packing ------------------------------------------------------------------------------------------------------
+
+    def _choose_engine(self, network: Network, packed: Callable[[], Engine] | None = None) -> Engine:
+        if self._packs_on_gpu and self.device == "cuda" and (engine := self._verified_packed_engine(network)):
+            return engine
+        return super()._choose_engine(network, partial(self._packed_engine, network) if self._is_packable else packed)
+
+    @property
+    def _is_packable(self) -> bool:
+        network = self._loaded_network
+        return network is not None and is_packable(network.model) and "attention_mask" in self._rows([SENTENCE])[0]
+
+    @property
+    def _packs_on_gpu(self) -> bool:
+        """Whether a GPU joins the texts. The kernel of ROCm takes no tiles."""
+        is_default = self.wanted_engine == "fastest" and PACKING_BY_DEFAULT and self.source.member.may_use_cuda_graphs
+        is_wanted = is_default or self.source.options.engine == "cuda_graphs"
+        return is_wanted and self.target.variant.engine == "torch" and not torch.version.hip and self._is_packable
+
+    def _packed_network(self, model: Any) -> PackedEncoder:
+        return packed_classifier(model)
+
+    def _packed_engine(self, network: Network) -> PackedEngine:
+        return PackedEngine(self._packed_network(network.model), in_torch(network))
+
+    def _verified_packed_engine(self, network: Network) -> PackedEngine | None:
+        """Return the packed engine if its outputs are those of the padded pass. Otherwise note the reason."""
+        inputs = self._padded(self._rows([*self.made_up(), " ".join([SENTENCE] * 16)]))
+        try:
+            engine = self._packed_engine(network)
+            found = engine.launch(inputs).result()
+            expected = in_torch(network).launch(inputs).result()
+        except Exception as error:  # another version of transformers may arrange its layers differently
+            self._packing_failure = f"its texts cannot be packed ({in_a_line(error)})"
+            return None
+
+        # The padded pass replaces outputs that are not finite, which must not hide a wrong kernel.
+        is_repaired = not set(found.overflowed) <= set(expected.overflowed)
+        if is_repaired or not are_equal(found.values, expected.values, max(FLOAT32_TOLERANCE, tolerance(self.dtype))):
+            self._packing_failure = "packing its texts changes its outputs"
+            return None
+        return engine
+
+    def _packed_use(self, engine: PackedEngine, items: Sequence[Any], batch_sizes: Sequence[int]) -> GraphUse:
+        sample = self._sequence_lengths(items)
+
+        def shapes(batch_size: int) -> tuple[Shape, ...]:
+            lengths = typical_lengths(sample, batch_size)
+            return tuple(packed_shape(lengths[rows]) for rows in packed_groups(lengths, self._max_pass_tokens["cuda"]))
+
+        # Without padding on either side, the counts differ by the last layer and by the blocks of local attention.
+        inputs = self._padded(self._random_rows(np.full(COUNTED_ROWS, round(sample[sample > 0].mean())), seed=0))
+        packed, padded = (
+            torch_work.counted(each.module, partial(each.run, inputs), COUNTED_ROWS) for each in (engine, engine.padded)
+        )
+        return GraphUse(
+            buckets=Buckets.for_packed_texts(),
+            item_size=float(sample.sum() / len(sample)),
+            passes={size: shapes(size) for size in batch_sizes},
+            packed_share=packed.flops / padded.flops,
+        )
+
+    def _packed_example(self, engine: PackedEngine, buckets: Buckets, shape: Shape, seed: int) -> HostInputs:
+        """Return joined texts of random lengths in the bucket of a shape. For an odd seed, half of it is padding."""
+        bucket = buckets.shape_for(*shape)
+        assert bucket is not None
+
+        lengths = np.random.default_rng(seed).integers(1, min(self.token_limit, WARM_UP_TOKENS) + 1, bucket.rows // 4)
+        ends = np.unique(lengths.cumsum().clip(max=bucket.size // (1 + seed % 2)))
+        inputs = self._padded(self._random_rows(np.diff(ends, prepend=0), seed))
+        return HostInputs.of(engine.joined(inputs, buckets.model_copy(update={"rows": (bucket.rows,)})))
+
     # --- CUDA graphs --------------------------------------------------------------------------------------------------
 
     @property
     def _graphs(self) -> CudaGraphs | None:
         return self.engine.graphs if isinstance(self.engine, TorchEngine) else None
+
+    def optimize(self, batch_size: int) -> str:
+        """Capture the graphs for batches up to a size. See `Runner.optimize`."""
+        if self._packing_failure:
+            return self._packing_failure
+        if not isinstance(self.engine, PackedEngine):
+            return super().optimize(batch_size)
+
+        largest = packed_shape(np.full(self._max_rows(batch_size), min(self.token_limit, MAX_BUCKET_SIZE)))
+        buckets = Buckets.for_packed_texts().up_to(rows=largest.rows)
+        return self.engine.optimize(buckets, partial(self._packed_example, self.engine, buckets))
 
     def _known_obstacle(self) -> str:
         if self.config.is_encoder_decoder:
@@ -278,20 +376,29 @@ class Texts(Task):
     def _example(self, shape: Shape, seed: int) -> HostInputs:
         """Return rows of random words. For an odd seed they have random lengths, and otherwise they fill the shape."""
         random = np.random.default_rng(seed)
-        sentence = self._rows([SENTENCE])[0]
-        row = {name: np.resize(values, shape.tokens).tolist() for name, values in sentence.items()}
-
         lengths = random.integers(1, shape.tokens, shape.rows) if seed % 2 else np.full(shape.rows, shape.tokens)
-        words = random.choice(row["input_ids"], shape)
+        return HostInputs.of(self._padded(self._random_rows(lengths, seed), shape.tokens))
+
+    def _random_rows(self, lengths: IntArray, seed: int) -> list[TokenRow]:
+        sentence = self._rows([SENTENCE])[0]
+        row = {name: np.resize(values, lengths.max()).tolist() for name, values in sentence.items()}
+
+        words = np.random.default_rng(seed).choice(row["input_ids"], (len(lengths), lengths.max()))
         words[:, 0] = row["input_ids"][0]
 
-        rows = [
+        return [
             {name: values[:length] for name, values in row.items()} | {"input_ids": ids[:length]}
             for ids, length in zip(words.tolist(), lengths.tolist(), strict=True)
         ]
-        return HostInputs.of(self._padded(rows, shape.tokens))
 
     def _graph_passes(self, buckets: Buckets, items: Sequence[Any], batch_sizes: Sequence[int]) -> GraphUse:
+        assert self._loaded_network is not None
+        if self._packs_on_gpu:
+            engine = self._verified_packed_engine(self._loaded_network)
+            if engine is None:
+                return GraphUse(obstacle=self._packing_failure)
+            return self._packed_use(engine, items, batch_sizes)
+
         sample = self._sequence_lengths(items)
         costs = PassCosts(replay=REPLAY_SHARE * self._gpu_call_tokens, launches=buckets.max_size)
 
@@ -364,9 +471,15 @@ class Texts(Task):
         return [positions[group] for positions in alike for group in self._groups(lengths[positions], device)]
 
     def _groups(self, lengths: IntArray, device: str) -> list[IntArray]:
+        max_tokens = self._max_pass_tokens[device]
+        if self.engine.name == PACKED:
+            threads = self._threads if device == "cpu" else 1
+            return packed_groups(lengths, min(max_tokens, -(-int(lengths.sum()) // threads)))
         if (graphs := self._graphs) is not None:
-            return bucket_groups(lengths, graphs.buckets, graphs.costs, self._max_pass_tokens[device])
+            return bucket_groups(lengths, graphs.buckets, graphs.costs, max_tokens)
+        return self._eager_groups(lengths, device)
 
+    def _eager_groups(self, lengths: IntArray, device: str) -> list[IntArray]:
         call_tokens = self.cpu_call_tokens if device == "cpu" else self._gpu_call_tokens
         max_tokens = self._max_pass_tokens[device] if self._may_group else 1
         passes = groups(lengths, call_tokens, max_tokens, may_pad=self._may_pad)
@@ -407,6 +520,9 @@ class Texts(Task):
     def _width(self, rows: Sequence[TokenRow]) -> int:
         """Return the tokens to which a pass is padded."""
         longest = max(len(row["input_ids"]) for row in rows)
+        if isinstance(self.engine, PackedEngine):
+            return longest
+
         bucket = None if self._graphs is None else self._graphs.buckets.shape_for(len(rows), longest)
         return self.engine.width or (longest if bucket is None else bucket.tokens)
 
