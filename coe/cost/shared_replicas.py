@@ -1,6 +1,7 @@
-"""The timings of a replica that several models share, derived from the profiles of the models alone.
+"""The timings of a replica that several models share.
 
-Such a replica runs each distinct preprocessing step once, and then the models one after another.
+Such a replica runs each distinct preprocessing step once. On a GPU its models may overlap, but only a `FusedTiming` of
+that very group says by how much. Without one, their times are added.
 """
 
 from __future__ import annotations
@@ -12,6 +13,7 @@ import numpy as np
 
 from coe.cost.capacity import decoding_threads, service_s
 from coe.types import BatchTiming, Offer, Placement, Profile, Profiles
+from coe.types.hardware import FusedTiming
 from coe.types.plan_parts import SharedModel
 
 _MIN_OWN_SHARE = 0.01
@@ -34,10 +36,11 @@ def replica_profile(members: Sequence[str], accelerator: str, profiles: Profiles
     largest = min(profile.timings[-1].batch_size for profile in alone)
     sizes = {timing.batch_size for profile in alone for timing in profile.timings if timing.batch_size <= largest}
     least_certain = max(alone, key=lambda profile: profile.latency_margin)
+    fused = _fused_timing(alone)
 
     combined = {
         "member": members[0],
-        "timings": tuple(_combined_timing(alone, size) for size in sorted(sizes)),
+        "timings": tuple(_combined_timing(alone, size, fused) for size in sorted(sizes)),
         "memory_gib": sum(profile.memory_gib for profile in alone),
         "load_s": sum(profile.load_s for profile in alone),
         "hop_p99_s": max(profile.hop_p99_s for profile in alone),
@@ -47,7 +50,40 @@ def replica_profile(members: Sequence[str], accelerator: str, profiles: Profiles
         "step_s": _distinct_steps_s(alone),
         "source": f"{least_certain.source}; summed over {len(alone)} models, with each preprocessing step once",
     }
+    if fused is not None:
+        combined |= {
+            "origin": "measured",
+            "error_factor": None,
+            "noise_factor": fused.latency_margin,
+            "source": f"{fused.source}; {len(alone)} models side by side",
+        }
     return least_certain.model_copy(update=combined)
+
+
+def fused_timing_of(alone: Sequence[Profile], together: Sequence[BatchTiming], source: str) -> FusedTiming:
+    """Return the timing of a group from the times of its replica.
+
+    Args:
+        alone: The profile of each of its models.
+        together: The replica's times, including the preprocessing.
+        source: Where these were measured.
+    """
+    factors = {
+        timing.batch_size: round(timing.latency_p50_s / _separate_s(alone, timing.batch_size), 4) for timing in together
+    }
+    return FusedTiming(codes=_codes(alone), factors=factors, source=source)
+
+
+def with_fused_timing(profile: Profile, timing: FusedTiming) -> Profile:
+    """Return a model's profile with the timing of one of its groups, in place of any earlier one."""
+    others = (other for other in profile.fused if other.codes.keys() != timing.codes.keys())
+    return profile.model_copy(update={"fused": (*others, timing)})
+
+
+def compiled_models(members: Sequence[str], profiles: Profiles, device: Offer) -> tuple[str, ...]:
+    """Return the models of a replica whose profiles on its device hold for `torch.compile`."""
+    alone = _profiles_of(members, device.accelerator, profiles)
+    return tuple(profile.member for profile in alone if profile.engine == "compile")
 
 
 def shared_models(
@@ -79,6 +115,20 @@ def _profiles_of(members: Sequence[str], accelerator: str, profiles: Profiles) -
     return [profile for member in members if (profile := profiles.find(member, accelerator))]
 
 
+def _codes(alone: Sequence[Profile]) -> dict[str, str]:
+    return {profile.member: profile.code for profile in alone}
+
+
+def _fused_timing(alone: Sequence[Profile]) -> FusedTiming | None:
+    """Return the group's timing if every model still has it. One that was measured again alone has lost it."""
+    timings = (timing for timing in alone[0].fused if timing.codes == _codes(alone))
+    return next((timing for timing in timings if all(timing in profile.fused for profile in alone)), None)
+
+
+def _separate_s(alone: Sequence[Profile], size: int) -> float:
+    return sum(service_s(profile, size) for profile in alone)
+
+
 def _distinct_steps_s(alone: Sequence[Profile]) -> dict[str, float]:
     """Return the seconds per item of each step, averaged over the models that timed it."""
     timed_s: dict[str, list[float]] = {}
@@ -95,10 +145,10 @@ def _own_s(profile: Profile, batch: float) -> float:
     return max(_MIN_OWN_SHARE * total_s, total_s - steps_s)
 
 
-def _combined_timing(alone: Sequence[Profile], size: int) -> BatchTiming:
-    separate_s = sum(service_s(profile, size) for profile in alone)
+def _combined_timing(alone: Sequence[Profile], size: int, fused: FusedTiming | None) -> BatchTiming:
+    separate_s = _separate_s(alone, size)
     separate_p99_s = sum(service_s(profile, size, "p99") for profile in alone)
-    shared_s = size * sum(_distinct_steps_s(alone).values()) + sum(_own_s(profile, size) for profile in alone)
+    in_turn_s = size * sum(_distinct_steps_s(alone).values()) + sum(_own_s(profile, size) for profile in alone)
 
     host_s = 0.0
     memory_gib = 0.0
@@ -108,15 +158,21 @@ def _combined_timing(alone: Sequence[Profile], size: int) -> BatchTiming:
         host_s += float(np.interp(size, sizes, [timing.host_s for timing in timings]))
         memory_gib += float(np.interp(size, sizes, [timing.memory_gib or profile.memory_gib for timing in timings]))
 
-    # Beside a GPU, all the time that sharing saves is the host's.
-    saved_s = separate_s - shared_s
+    # Beside a GPU, all the time that common steps save is the host's.
+    host_s = max(0.0, host_s - (separate_s - in_turn_s)) if host_s else 0.0
+    shared_s = in_turn_s if fused is None or size > max(fused.factors) else separate_s * _factor_at(fused, size)
     return BatchTiming(
         batch_size=size,
         latency_p50_s=shared_s,
         latency_p99_s=shared_s * max(1.0, separate_p99_s / separate_s),
-        host_s=max(0.0, host_s - saved_s) if host_s else 0.0,
+        host_s=min(host_s, shared_s),
         memory_gib=memory_gib,
     )
+
+
+def _factor_at(fused: FusedTiming, size: int) -> float:
+    sizes = sorted(fused.factors)
+    return float(np.interp(size, sizes, [fused.factors[each] for each in sizes]))
 
 
 def _slowest_speedups(alone: Sequence[Profile]) -> dict[int, float] | None:

@@ -2,6 +2,7 @@
 
 - A model's profile on a measured device is scaled to the measured times. It keeps the estimate's margin of error while
   its full batches have the estimated time for lack of evidence.
+- If fused models were faster than estimated, that holds only for their group: they may owe it to their overlap.
 - Its profiles on other devices remain estimates. If it was slower than estimated, they are raised by the same factor:
   otherwise each new plan would flee to the next device that has not been measured. They are never lowered.
 - The sample's rows are reweighted until as many of them escalate as the service's queries did.
@@ -10,7 +11,7 @@
 from __future__ import annotations
 
 import math
-from collections.abc import Iterable, Sequence
+from collections.abc import Iterable, Mapping, Sequence
 from statistics import geometric_mean
 
 import numpy as np
@@ -20,10 +21,10 @@ from coe.cascade.evaluate import route
 from coe.cost.capacity import as_served
 from coe.cost.estimate import HEADROOM
 from coe.cost.item_work import batch_times_s, planned_profiles
-from coe.cost.shared_replicas import placement_profile
+from coe.cost.shared_replicas import fused_timing_of, placement_profile, replica_profile, with_fused_timing
 from coe.ledger.report.speeds import TOLERANCE, is_deviation
 from coe.types import BatchTiming, FloatArray, Placement, Plan, Prices, Profile, Profiles
-from coe.types.hardware import TimingOrigin
+from coe.types.hardware import FusedTiming, TimingOrigin
 from coe.types.observations import BatchCurve, ObservedReach, ObservedTiming
 from coe.types.tables import PredictionTable
 from coe.types.variants import is_variant_of
@@ -120,7 +121,9 @@ def corrected_profiles(profiles: Profiles, timings: Sequence[ObservedTiming]) ->
     corrected = []
     for profile in profiles.profiles:
         timing = measured.get((profile.member, profile.accelerator))
-        if timing is not None:
+        if timing is not None and (fused := _faster_when_fused(timing, measured, profiles)):
+            corrected.append(with_fused_timing(profile, fused))
+        elif timing is not None:
             corrected.append(_measured_profile(profile, timing))
         elif (factor := assumed_slowdown(profile, profiles, timings)) > 1:
             source = f"{profile.source}; times {factor:.2g}, as the service measured on other devices"
@@ -128,6 +131,33 @@ def corrected_profiles(profiles: Profiles, timings: Sequence[ObservedTiming]) ->
         else:
             corrected.append(profile)
     return profiles.model_copy(update={"profiles": tuple(corrected)})
+
+
+def _faster_when_fused(
+    timing: ObservedTiming, measured: Mapping[tuple[str, str], ObservedTiming], profiles: Profiles
+) -> FusedTiming | None:
+    """Return the timing of a group whose models were measured only side by side, and were faster than estimated."""
+    alone = [profiles.find(member, timing.accelerator) for member in timing.group]
+    fusable = [profile for profile in alone if profile is not None and profile.is_fusable]
+    estimate = replica_profile(timing.group, timing.accelerator, profiles) if fusable and fusable == alone else None
+    if estimate is None:
+        return None
+
+    # All models of a replica get the same ratios, so the first stands for them.
+    of_lead = measured.get((estimate.member, timing.accelerator))
+    if of_lead is None or of_lead.group != timing.group:
+        return None
+
+    sizes = np.array([each.batch_size for each in estimate.timings])
+    ratios = slowdown_at(of_lead, fusable[0], sizes)
+    if ratios[-1] >= 1:
+        return None
+
+    seconds = (ratios * seconds_at(estimate, sizes)).tolist()
+    of_replica = of_lead.model_copy(update={"batch_sizes": tuple(sizes.tolist()), "seconds": tuple(seconds)})
+    together = _measured_profile(estimate, of_replica)
+    fused = fused_timing_of(fusable, together.timings, together.source)
+    return fused.model_copy(update={"latency_margin": together.latency_margin})
 
 
 def assumed_slowdown(profile: Profile, profiles: Profiles, timings: Iterable[ObservedTiming]) -> float:

@@ -18,7 +18,7 @@ from coe.cost.capacity import expected_batch, service_s, tier_latency_s
 from coe.cost.item_work import planned_profiles
 from coe.cost.model import price_factor
 from coe.cost.peaks import calls_per_query
-from coe.cost.shared_replicas import placement_profile, shared_models
+from coe.cost.shared_replicas import compiled_models, placement_profile, shared_models
 from coe.placement.acceptance import Judge
 from coe.placement.floors import with_simulated_floor
 from coe.placement.simulator.network import profile_of
@@ -237,6 +237,7 @@ class _Search:
             "is_standby": True,
             "is_overflow": False,
             "is_covered": False,
+            "compiled": compiled_models(main.members, self._profiles, column.device),
             "expected_batch": batch,
             "expected_busy_s": service_s(column.profile, batch) / batch / column.share,
             "full_batch_s": service_s(column.profile, main.batch_size) / column.share,

@@ -104,6 +104,7 @@ def _updated(
 
     is_inherited = periods[-1].former_estimate is not None
     full_sizes = {speed.placement.batch_size for speed in speeds if speed.has_full_batches}
+    groups = {speed.placement.members if speed.placement.shared else () for speed in speeds}
 
     if previous is not None and not differs:
         has_same_source = previous.is_inherited == is_inherited and not previous.is_trial
@@ -124,6 +125,7 @@ def _updated(
         date=formatting.day(periods[-1].end_s),
         is_inherited=is_inherited,
         has_full_batches=bool(full_sizes) or (previous is not None and previous.has_full_batches),
+        group=groups.pop() if len(groups) == 1 else (),
     )
 
 

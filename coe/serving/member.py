@@ -2,7 +2,7 @@
 
 `MemberReplica` runs models on its share of a node, and reports its busy time:
 
-    router -> ReplicaServer -> Pipeline (if preprocessing is separate) -> BatchExecutor -> the model's runner
+    router -> ReplicaServer -> Pipeline (for several models, or steps) -> BatchExecutor -> the model's runner
 
 `HostedReplica` calls a provider's API, and reports the fees. The router forms the batches for both.
 """
@@ -30,7 +30,7 @@ from coe.serving.full_batch import calibrate
 from coe.serving.gpu_shares import GpuReservation
 from coe.serving.inventory import own_gpu_model
 from coe.serving.logs import write_to_serves_log
-from coe.serving.model_loading import check_outputs, loaded, replica_device
+from coe.serving.model_loading import check_outputs, loaded, replica_device, stop_compiling
 from coe.serving.pipeline import build_pipeline
 from coe.serving.replica_discovery import Addressable
 from coe.serving.replica_server import PredictBatch, ReplicaServer
@@ -75,6 +75,7 @@ class MemberReplica(Addressable):
         self._placement = placement
         self._base_dir = base_dir
         self._device = replica_device(placement, offer)
+        self._has_compiled_model = False
         self._self_check_alerts: dict[str, str] = {}
         if alert := device_alert(placement, self._device):
             log.warning("%s", alert)
@@ -114,13 +115,16 @@ class MemberReplica(Addressable):
         # The times of a machine that stands in for the planned device are no evidence.
         if self._device is not None and simulated_device() is None:
             calibrate(executor, predict, pool, placement, Path(self._base_dir or "."))
+        if self._has_compiled_model:
+            stop_compiling()
         return predict
 
     def _load_model(self, name: str) -> Checked:
         """Load and warm up one model, and run its self-check."""
-        alone = self._placement.model_copy(update={"member": name, "shared": ()})
+        alone = self._placement.of_one(name)
         alerts: list[str] = []
         runner = loaded(self._pool, alone, self._base_dir, self._device, alerts.append)
+        self._has_compiled_model |= runner.inner.variant.engine == "compile"
         for alert in alerts:
             log.warning("%s", alert)
 

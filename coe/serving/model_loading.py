@@ -73,8 +73,46 @@ def loaded(
     """Return the runner of a placement's model, loaded and past its slow first calls.
 
     Its planned GPU memory may be an estimate. If that is too little, the model gets smaller batches, and as a last
-    resort `MEMORY_MARGIN` more. `alert` is told of both.
+    resort `MEMORY_MARGIN` more. If the plan has chosen to compile it and that fails, it runs eagerly. `alert` is told
+    of all three.
     """
+    if device is None or not device.gpu or not _is_chosen_to_compile(pool, placement):
+        return _start_within_memory(pool, placement, base_dir, device, alert)
+
+    try:
+        return _start_compiled(pool, placement, base_dir, device, alert)
+    except Exception as error:  # such as for a node without a C compiler
+        alert(
+            f"{placement.member} runs in eager mode on {placement.node_type}, because it could not be compiled "
+            f"({error_line(error)}). It may be slower than planned. To correct the plan, run coe plan --measure."
+        )
+
+    gc.collect()  # frees the weights of that attempt
+    return _start_within_memory(pool, placement, base_dir, device, alert)
+
+
+def stop_compiling() -> None:
+    """From now on, run eagerly any input that no compiled code covers, so that no query waits for a compiler."""
+    import torch
+
+    torch.compiler.set_stance("eager_on_recompile")
+
+
+def _is_chosen_to_compile(pool: Pool, placement: Placement) -> bool:
+    return placement.member in placement.compiled and pool.member(placement.member).may_be_compiled
+
+
+def _start_compiled(
+    pool: Pool, placement: Placement, base_dir: str, device: Device, alert: Callable[[str], None]
+) -> Checked:
+    runner = _start_within_memory(pool, placement, base_dir, replace(device, compiles=True), alert)
+    runner.predict(blank_batch(pool, 1))  # the warm-up only logs an error
+    return runner
+
+
+def _start_within_memory(
+    pool: Pool, placement: Placement, base_dir: str, device: Device | None, alert: Callable[[str], None]
+) -> Checked:
     try:
         return _start(pool, placement, base_dir, device, alert)
     except Exception as error:

@@ -1,8 +1,9 @@
-"""Runs the batches of a replica whose preprocessing is separate from its models.
+"""Runs the batches of a replica that has several models, or whose preprocessing is separate from its model.
 
 1. Each distinct step runs once per item, for all models. Beside a GPU, this begins as soon as a batch arrives,
    while the previous batch is still running. Images are spread over a pool of threads, and texts take one.
-2. The models run one after another, so that a CPU replica keeps to its vCPUs.
+2. On a GPU, all models launch their passes before any waits for its own. On CPUs they run one after another, so that
+   the replica keeps to its vCPUs.
 3. A model that raises or hangs loses its own vote, and no other. The watchdog keeps timing its call.
 """
 
@@ -12,20 +13,21 @@ import logging
 import math
 import time
 from collections.abc import Callable, Iterable, Sequence
-from concurrent.futures import Future, ThreadPoolExecutor, wait
+from concurrent.futures import Future, ThreadPoolExecutor
 from functools import partial
 from itertools import chain
-from typing import Any, NamedTuple
+from typing import Any
 
 import numpy as np
 
 from coe.io.data.images import BadPicture
-from coe.members.base import Batch, BatchReply, Checked
+from coe.members.base import Batch, Checked
 from coe.members.preprocessing import PreprocessingPool, Step, apply_chains, apply_chains_to_batch, takes_batches
 from coe.router.queries import DeviceLost, MemberReply
 from coe.serving.batch_executor import BatchExecutor
+from coe.serving.model_worker import LoadedModel, ModelCall, ModelWorker
 from coe.serving.watchdog import Watchdog
-from coe.types import Placement, Pool
+from coe.types import Member, Placement, Pool
 
 log = logging.getLogger("coe.member")
 
@@ -39,39 +41,52 @@ Timed = Callable[[Callable[[], MemberReply], int], MemberReply]
 """Runs the work on a batch of a given size, and returns its reply with the replica's node and busy time."""
 
 
-class LoadedModel(NamedTuple):
-    """A model's steps, and its prediction for an array of their results. Without steps, it gets the batch itself."""
+class _Ballot:
+    """One model's part in a batch. Making this object launches the model on the items whose preprocessing succeeded.
 
-    steps: Sequence[Step]
-    predict: Callable[[Batch], BatchReply]
-
-
-class ModelWorker:
-    """The thread that loads one model and runs it. Libraries keep some of their settings per thread.
-
-    Args:
-        name: The model's name.
-        load: Loads the model. The constructor raises its errors.
-        hung_after_s: The time after which a call is abandoned. The model is then skipped until that call returns.
+    Attributes:
+        call: The model's call, if there was one.
+        error: The reason why the model has no votes, if it has failed.
+        truncated: The rows that exceeded its token limit.
+        n_overflowed: The number of rows that overflowed.
     """
 
-    def __init__(self, name: str, load: Callable[[], LoadedModel], hung_after_s: float = math.inf) -> None:
-        self.name = name
-        self._timeout_s = hung_after_s if math.isfinite(hung_after_s) else None
-        self._thread = ThreadPoolExecutor(1, thread_name_prefix=name)
+    def __init__(self, worker: ModelWorker, batch: Batch, inputs: Sequence[Any]) -> None:
+        self.name = worker.name
+        self.call: ModelCall | None = None
+        self.error: BaseException | None = None
+        self.truncated: list[int] = []
+        self.n_overflowed = 0
 
-        self._latest_call: Future[Any] = self._thread.submit(load)
-        self.model: LoadedModel = self._latest_call.result()
+        self._usable = [row for row, item in enumerate(inputs) if not isinstance(item, Exception)]
+        self._damaged = [row for row, item in enumerate(inputs) if isinstance(item, BadPicture)]
+        if not self._usable:
+            self.error = None if self._damaged else inputs[0]
+            return
 
-    def predict(self, inputs: Batch, watchdog: Watchdog) -> BatchReply:
-        """Return the model's reply, or raise its error or `TimeoutError`."""
-        if self._latest_call.done():
-            call = self._thread.submit(self.model.predict, inputs)
-            self._latest_call = call
-            if wait([call], self._timeout_s).done:
-                return call.result()
-            watchdog.follow(call)
-        raise TimeoutError(f"a call has been running for more than {self._timeout_s:g} s")
+        if worker.model.steps:
+            batch = np.fromiter((inputs[row] for row in self._usable), dtype=object)
+        try:
+            self.call = worker.launch(batch)
+        except TimeoutError as error:
+            self.error = error
+
+    def collect(self, probs: np.ndarray, answers: np.ndarray, watchdog: Watchdog) -> None:
+        """Wait for the model, and write its outputs to `probs` and `answers`."""
+        if self.call is not None:
+            try:
+                reply = self.call.result(watchdog)
+            except BaseException as error:  # including a call of sys.exit()
+                self.error = error
+            else:
+                probs[self._usable] = reply.probs
+                answers[self._usable] = reply.probs.argmax(axis=1) if reply.answers is None else reply.answers
+                self.truncated = [self._usable[row] for row in reply.truncated]
+                self.n_overflowed = len(reply.overflowed)
+
+        # The model abstains, because a client's file must not count as its failure.
+        if self.error is None:
+            probs[self._damaged] = 0.0
 
 
 class Pipeline:
@@ -109,42 +124,46 @@ class Pipeline:
 
     def _run(self, batch: Batch, preprocessed: Iterable[Sequence[Any]]) -> MemberReply:
         start_s = time.perf_counter()
-        inputs_by_model = list(zip(*preprocessed, strict=True))
+        inputs_by_model = zip(*preprocessed, strict=True)
+        ballots = [
+            _Ballot(worker, batch, inputs) for worker, inputs in zip(self._workers, inputs_by_model, strict=True)
+        ]
 
         # Shape (models, items, classes). A row that stays NaN is a missing vote.
-        probs = np.full((len(self._workers), len(batch), self._classes), np.nan, dtype=np.float32)
+        probs = np.full((len(ballots), len(batch), self._classes), np.nan, dtype=np.float32)
         answers = np.zeros(probs.shape[:2], dtype=np.int64)
-        model_s = []
-        errors: dict[str, str] = {}
-        truncated: set[int] = set()
-        overflowed: dict[str, int] = {}
+        for number, ballot in enumerate(ballots):
+            ballot.collect(probs[number], answers[number], self._watchdog)
 
-        for number, worker in enumerate(self._workers):
-            model_start_s = time.perf_counter()
-            try:
-                cut_rows, n_overflowed = _write_votes(
-                    worker, batch, inputs_by_model[number], probs[number], answers[number], self._watchdog
-                )
-            except BaseException as error:  # including a call of sys.exit()
-                errors[worker.name] = f"{type(error).__name__}: {error}"[:_MAX_ERROR_CHARS]
-                if isinstance(error, DeviceLost) or len(errors) == len(self._workers):
-                    raise
-                log.warning("%s failed on a batch", worker.name, exc_info=error)
-            else:
-                truncated |= cut_rows
-                overflowed |= {worker.name: n_overflowed} if n_overflowed else {}
-            model_s.append(time.perf_counter() - model_start_s)
-
+        errors = _report_errors(ballots)
         total_s = time.perf_counter() - start_s
         return MemberReply(
             probs.reshape(-1, self._classes),
             total_s,
             answers=answers.ravel(),
-            model_shares=[seconds / total_s for seconds in model_s],
+            model_shares=_model_shares([ballot.call for ballot in ballots], total_s),
             model_errors=errors,
-            truncated=sorted(truncated),
-            overflowed=overflowed or None,
+            truncated=sorted({row for ballot in ballots for row in ballot.truncated}),
+            overflowed={ballot.name: ballot.n_overflowed for ballot in ballots if ballot.n_overflowed} or None,
         )
+
+
+def _report_errors(ballots: Sequence[_Ballot]) -> dict[str, str]:
+    """Log and return the errors by model. Raise one if it has cost the GPU, or if all models have failed."""
+    errors = {ballot.name: ballot.error for ballot in ballots if ballot.error is not None}
+    for number, (name, error) in enumerate(errors.items(), start=1):
+        if isinstance(error, DeviceLost) or number == len(ballots):
+            raise error
+        log.warning("%s failed on a batch", name, exc_info=error)
+
+    return {name: f"{type(error).__name__}: {error}"[:_MAX_ERROR_CHARS] for name, error in errors.items()}
+
+
+def _model_shares(calls: Sequence[ModelCall | None], total_s: float) -> list[float]:
+    """Return each model's share of a batch's time. Where models overlap, all gain in the same proportion."""
+    own_s = [0.0 if call is None else call.own_s for call in calls]
+    turns_s = sum(call.turns_s for call in calls if call is not None)
+    return [seconds and (seconds / sum(own_s)) * (turns_s / total_s) for seconds in own_s]
 
 
 def build_pipeline(
@@ -159,18 +178,31 @@ def build_pipeline(
         executor: Runs and times the batches.
     """
     hung_after_s = max(HUNG_S, HUNG_BATCHES * placement.full_s) if placement.shared else math.inf
+    is_fused = bool(placement.shared and executor.device.gpu)
     workers = [
-        ModelWorker(name, partial(_load_model, load, name, executor), hung_after_s) for name in placement.members
+        ModelWorker(name, partial(_load_model, load, pool.member(name), executor, is_fused=is_fused), hung_after_s)
+        for name in placement.members
     ]
 
-    threads = executor.device.threads if executor.device.gpu else 0
+    has_steps = any(worker.model.steps for worker in workers)
+    threads = executor.device.threads if executor.device.gpu and has_steps else 0
     return Pipeline(workers, len(pool.classes), executor.timed, threads, executor.watchdog)
 
 
-def _load_model(load: Callable[[str], Checked], name: str, executor: BatchExecutor) -> LoadedModel:
-    runner = load(name)
+def _load_model(
+    load: Callable[[str], Checked], member: Member, executor: BatchExecutor, *, is_fused: bool
+) -> LoadedModel:
+    """Load a model. This runs in its own thread."""
+    runner = load(member.name)
     steps = runner.preprocessing()
-    return LoadedModel(steps, partial(executor.predict, runner, is_preprocessed=bool(steps)))
+    model = LoadedModel(steps, partial(executor.predict, runner, is_preprocessed=bool(steps)), pauses=is_fused)
+
+    # Streams come with the graphs, because eager kernels are launched too slowly to overlap much.
+    if is_fused and member.may_use_cuda_graphs and member.runs_in_torch(runner.inner.variant):
+        from coe.members.devices.own_stream import OwnStream  # imports torch
+
+        return model._replace(stream=OwnStream())
+    return model
 
 
 def _preprocessor(chains: Sequence[Sequence[Step]], threads: int) -> Callable[[Batch], Iterable[Sequence[Any]]]:
@@ -185,32 +217,3 @@ def _preprocessor(chains: Sequence[Sequence[Step]], threads: int) -> Callable[[B
 
     map_batches = ThreadPoolExecutor(1, thread_name_prefix="preprocess").map if threads else map
     return lambda batch: chain.from_iterable(map_batches(partial(apply_chains_to_batch, chains), [batch]))
-
-
-def _write_votes(
-    worker: ModelWorker, batch: Batch, inputs: Sequence[Any], probs: np.ndarray, answers: np.ndarray, watchdog: Watchdog
-) -> tuple[set[int], int]:
-    """Run one model on the items whose preprocessing succeeded, and write its outputs to `probs` and `answers`.
-
-    Returns:
-        The rows that exceeded its token limit, and the number of those that overflowed.
-    """
-    usable = [row for row, item in enumerate(inputs) if not isinstance(item, Exception)]
-    damaged = [row for row, item in enumerate(inputs) if isinstance(item, BadPicture)]
-    if not usable and not damaged:
-        raise inputs[0]
-
-    truncated = set()
-    n_overflowed = 0
-    if usable:
-        if worker.model.steps:
-            batch = np.fromiter((inputs[row] for row in usable), dtype=object)
-        reply = worker.predict(batch, watchdog)
-        probs[usable] = reply.probs
-        answers[usable] = reply.probs.argmax(axis=1) if reply.answers is None else reply.answers
-        truncated = {usable[row] for row in reply.truncated}
-        n_overflowed = len(reply.overflowed)
-
-    # The model abstains, because a client's file must not count as its failure.
-    probs[damaged] = 0.0
-    return truncated, n_overflowed

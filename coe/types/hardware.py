@@ -70,6 +70,22 @@ class TokenRate(FrozenModel):
     latency_p99_s: Positive
 
 
+class FusedTiming(FrozenModel):
+    """The measured time of several models in one replica on a GPU, where they run side by side.
+
+    Attributes:
+        codes: The `Profile.code` of each model. The timing lapses with any of them.
+        factors: By batch size, the replica's time as a multiple of the sum of the models' times alone.
+        source: Where it was measured.
+        latency_margin: See `Profile.latency_margin`; None if the timing counts as exact.
+    """
+
+    codes: dict[Name, str]
+    factors: Annotated[dict[PositiveCount, Positive], Field(min_length=1)]
+    source: str
+    latency_margin: Annotated[float, Field(ge=1)] | None = None
+
+
 class Profile(ExtendedModel):
     """One member on one accelerator. `accelerator` is ``API`` for a hosted model: the timings are then those of requests in
     flight at once."""
@@ -87,6 +103,8 @@ class Profile(ExtendedModel):
         "by_size",
         "devices",
         "noise_factor",
+        "is_fusable",
+        "fused",
     )
     member: Name
     accelerator: Name
@@ -115,7 +133,8 @@ class Profile(ExtendedModel):
     A project keeps the measurement for other rows while these stay alike."""
     precision: Precision | Literal["int8"] | None = None
     engine: Engine | None = None
-    """Of a profile that counts only for a model that runs so; None where its source does not say."""
+    """Of a profile that counts only for a model that runs so; None where its source does not say. If a measurement
+    has found `compile` faster, plans compile the model."""
     decodes_in_threads: bool = False
     """True where a replica divides `host_s` among its vCPUs."""
     thread_speedups: dict[PositiveCount, Positive] | None = None
@@ -129,6 +148,10 @@ class Profile(ExtendedModel):
     any share of GPUs, a replica takes `timings` divided by it."""
     noise_factor: Annotated[float, Field(ge=1)] | None = None
     """For an estimate that a service has corrected: the further slowdown that would pass for noise."""
+    is_fusable: bool = False
+    """Whether the model may share a replica on this GPU with any other such model, without a step in common."""
+    fused: tuple[FusedTiming, ...] = ()
+    """The timings of the groups that it was measured in. Each of their models has a copy."""
 
     @property
     def latency_margin(self) -> float:

@@ -50,9 +50,10 @@ class ObservedTiming(ExtendedModel):
         is_inherited: Whether the measurement is of another version or input size, so that the times are estimates.
         has_full_batches: Whether the measured batches show the throughput of the planned ones.
         is_trial: Whether it was measured on a node that was rented for that. `calls` then counts the batch sizes.
+        group: The models of the shared replica in which all of it was measured, if there was one.
     """
 
-    added: ClassVar[tuple[str, ...]] = ("ratios", "item_size", "is_inherited", "has_full_batches", "is_trial")
+    added: ClassVar[tuple[str, ...]] = ("ratios", "item_size", "is_inherited", "has_full_batches", "is_trial", "group")
     member: Name
     accelerator: Name
     model_version: str
@@ -68,6 +69,7 @@ class ObservedTiming(ExtendedModel):
     is_inherited: bool = False
     has_full_batches: bool = True
     is_trial: bool = False
+    group: tuple[Name, ...] = ()
 
     @model_validator(mode="after")
     def _check_lengths(self) -> Self:

@@ -28,6 +28,7 @@ from coe.types.outages import VoterOutage
 from coe.types.pool import Pool
 from coe.types.shift import AnswerProfile
 from coe.types.sizes import SizeCurve
+from coe.types.tenancy import Tenancy
 from coe.types.workloads import Link, LinkTraffic, Workload
 
 _MAX_LABEL_CHARS = 80
@@ -46,7 +47,7 @@ def deployment_api(member: str) -> str:
 
 
 class Placement(ExtendedModel):
-    """One Serve deployment: a member on one node type, or several members of a tier that share their preprocessing."""
+    """One Serve deployment: a member on one node type, or several members of a tier that share their replicas."""
 
     added: ClassVar[tuple[str, ...]] = (
         "shared",
@@ -62,6 +63,7 @@ class Placement(ExtendedModel):
         "is_covered",
         "link_traffic",
         "target_utilization",
+        "compiled",
     )
     member: Name
     node_type: Name
@@ -109,6 +111,8 @@ class Placement(ExtendedModel):
     """The servers that must run behind the address of `api`, if they are paid by the hour."""
     target_utilization: Fraction | None = None
     """The utilization that its replicas are sized for; None if that is the workload's."""
+    compiled: tuple[Name, ...] = ()
+    """The models that its replicas compile, because that was measured to be faster on their GPU."""
 
     @property
     def reserved_share(self) -> float:
@@ -131,8 +135,16 @@ class Placement(ExtendedModel):
             return f"{self.member[: _MAX_LABEL_CHARS - 5]}+{len(self.shared) - 1}-more"
         return label
 
+    def of_one(self, member: str) -> Placement:
+        """Return the placement as one of its models is loaded in it.
+
+        Args:
+            member: The model's name.
+        """
+        return self.model_copy(update={"member": member, "shared": ()})
+
     def cost_shares(self, measured: Sequence[float] | None = None) -> dict[str, float]:
-        """Return the names under which calls are billed, with their shares: shared preprocessing, and each model.
+        """Return the names under which calls are billed, with their shares: any preprocessing, and each model.
 
         Args:
             measured: The shares of `members` in one call. The default is the predicted ones.
@@ -140,7 +152,12 @@ class Placement(ExtendedModel):
         if not self.shared:
             return {self.member: 1.0}
 
-        shares = [model.busy_share for model in self.shared] if measured is None else measured
+        planned = [model.busy_share for model in self.shared]
+        shares = planned if measured is None else measured
+        if math.isclose(sum(planned), 1):  # without preprocessing, the models divide the replica's overhead
+            shares = [share / sum(shares) for share in shares] if any(shares) else planned
+            return dict(zip(self.members, shares, strict=True))
+
         preprocessing = {f"preprocessing/{self.label}": max(0.0, 1 - sum(shares))}
         return preprocessing | dict(zip(self.members, shares, strict=True))
 
@@ -449,6 +466,7 @@ class PlanFields(ExtendedModel, FileWithOffers):
         "outages",
         "answer_profile",
         "one_threshold_usd_per_month",
+        "tenancy",
     )
     kind: Literal["plan"] = "plan"
     version: Literal[1, 2] = 1
@@ -479,6 +497,7 @@ class PlanFields(ExtendedModel, FileWithOffers):
     month: Month | None = None
     audit_tier_usd_per_month: NotNegative = 0.0
     one_threshold_usd_per_month: NotNegative | None = None
+    tenancy: Tenancy | None = None
     after_shadow: PlanCosts | None = None
     python_path: str = ""
     rejected: tuple[str, ...] = ()

@@ -12,7 +12,7 @@ from coe.types.base import ExtendedModel, FrozenModel, Name, PositiveCount, refu
 from coe.types.runner_traits import TRAITS, DeclaredTraits, RunnerTraits, traits_of
 from coe.types.secrets import secret_in
 from coe.types.token_limits import TokenLimit
-from coe.types.variants import GRAPHS_BY_DEFAULT, HalfPrecision, Precision, WrittenEngine
+from coe.types.variants import GRAPHS_BY_DEFAULT, HalfPrecision, Precision, Variant, WrittenEngine
 
 STUDENT = "student-"
 """The beginning of the name of a model that `coe` has trained."""
@@ -192,8 +192,25 @@ class Member(ExtendedModel):
     @property
     def may_use_cuda_graphs(self) -> bool:
         """Whether a GPU replays the model from CUDA graphs, if it runs in torch and can be captured."""
-        engine = self.options.get("engine") if self.traits.loads_hub_model else self.engine
-        return GRAPHS_BY_DEFAULT or engine == "cuda_graphs"
+        return GRAPHS_BY_DEFAULT or self._written_engine == "cuda_graphs"
+
+    @property
+    def may_be_compiled(self) -> bool:
+        """Whether a plan may choose `torch.compile` for it on a GPU, because its entry names no engine."""
+        is_network = self.traits.has_precision and not self.is_prompted
+        return is_network and self._written_engine in (None, "fastest")
+
+    @property
+    def _written_engine(self) -> object:
+        return self.options.get("engine") if self.traits.loads_hub_model else self.engine
+
+    def runs_in_torch(self, variant: Variant) -> bool:
+        """Return whether `coe` itself launches the model's kernels through torch, if it runs in this variant.
+
+        Args:
+            variant: The precision and engine of its loaded runner.
+        """
+        return self.traits.has_precision and variant.engine in ("torch", "compile")
 
     @model_validator(mode="after")
     def _runs_as_asked(self) -> Self:

@@ -86,6 +86,7 @@ class StandIn(TorchFunctionMode):
             "Event": _Event,
             "Stream": object,
             "stream": nullcontext,
+            "set_stream": lambda _: None,
             "CUDAGraph": partial(_Graph, self),
             "graph_pool_handle": object,
             "get_sync_debug_mode": lambda: 0,

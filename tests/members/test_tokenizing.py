@@ -22,7 +22,8 @@ from coe.members.preprocessing import Step, apply_chains_to_batch
 from coe.members.profiling.steps import time_host
 from coe.members.shorthand import member_from
 from coe.serving.batch_executor import BatchExecutor
-from coe.serving.pipeline import LoadedModel, ModelWorker, Pipeline, build_pipeline
+from coe.serving.model_worker import LoadedModel, ModelWorker
+from coe.serving.pipeline import Pipeline, build_pipeline
 from coe.types import Placement, Pool
 from coe.types.plan_parts import SharedModel
 from tests.members.hub_case import REVISIONS, close, own_cache  # noqa: F401

@@ -16,6 +16,7 @@ from coe.serving.cluster.labels import CPU_SHARE_ENV
 from coe.serving.member import HostedReplica, MemberReplica, device_alert
 from coe.serving.self_check_alerts import DEVICE
 from coe.types import Member, Pool
+from coe.types.variants import Variant
 from tests.support import core_case, factories, hosted_case
 
 BATCH = np.array([[0.0], [1.0], [1.0]], dtype=np.float32)
@@ -127,6 +128,18 @@ def test_a_pipeline_is_for_shared_replicas_and_for_preprocessing_beside_a_gpu(
     start(offer, **changes)
 
     assert bool(pipelines) == has_pipeline
+
+
+@pytest.mark.parametrize(("engine", "steps"), [("torch", ["timed"]), ("compile", ["timed", "stopped"])])
+def test_a_compiled_model_stops_compiling_before_the_first_query(start, monkeypatch, engine, steps):
+    taken = []
+    monkeypatch.setattr("coe.members.interface.Runner.variant", Variant(engine=engine))
+    monkeypatch.setattr(member, "calibrate", lambda *_: taken.append("timed"))
+    monkeypatch.setattr(member, "stop_compiling", lambda: taken.append("stopped"))
+
+    start()
+
+    assert taken == steps
 
 
 def test_the_alerts_of_the_device_and_of_each_model_reach_the_routers(start, monkeypatch):

@@ -6,7 +6,8 @@ import numpy as np
 import pytest
 
 from coe.members.base import BatchReply
-from coe.serving.pipeline import LoadedModel, ModelWorker, Pipeline
+from coe.serving.model_worker import LoadedModel, ModelWorker
+from coe.serving.pipeline import Pipeline
 from coe.serving.watchdog import Watchdog
 
 

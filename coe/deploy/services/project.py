@@ -20,6 +20,7 @@ from coe.project.keys.monitoring import audits_of
 from coe.project.kind import Load, WhatIf
 from coe.project.project_data import ProjectData
 from coe.project.reading import lock_reader
+from coe.project.stages.known_tiers import known_tiers
 from coe.project.stages.pipeline import Stages
 from coe.project.what_if.variant import variant_of
 from coe.router.audits import with_alert_threshold
@@ -92,11 +93,12 @@ class ClassifierProject(ProjectFolder):
         """Profile the models on a Ray cluster. Later plans use these measurements instead of estimates.
 
         On each GPU type, the models also rerun the certification rows, and `coe check` reports changed decisions.
+        Networks are timed compiled too, and together with the others of their tier.
 
         Args:
             address: The Ray cluster's address, or ``here`` to start a temporary cluster on this machine.
         """
-        return self.stages.timings.measure(address)
+        return self.stages.timings.measure(address, known_tiers(self))
 
     def workload(self, load: Load = None) -> Workload:
         """Return the load and requirements from `promise`, with the reference model resolved to its name.

@@ -38,6 +38,8 @@ class Device:
     """For decoding images."""
     memory_share: float | None = None
     """The share of the GPU's memory, if it is not `share`."""
+    compiles: bool = False
+    """Whether a network whose entry names no engine is compiled for this GPU."""
 
     @property
     def limit_bytes(self) -> int | None:

@@ -13,5 +13,7 @@ in_torch         eager and compiled torch, which uses:
     overflow         items whose outputs are not finite in 16 bits
     rehearsal        the test whether a module can be captured, which needs no GPU
     cuda_graphs      capture, verification and replay
+packed           texts that are joined without padding, which uses:
+    packed_attention attention within each of them
 exported         ONNX Runtime and OpenVINO
 """

@@ -11,6 +11,8 @@ import numpy as np
 import torch
 from numpy.typing import NDArray
 
+from coe.members.devices.launch_turns import let_others_launch
+
 Inputs = Mapping[str, Any]
 """A network's inputs on the host, by name: arrays, tensors or `Crops`."""
 
@@ -20,6 +22,7 @@ NAMES = {
     "tensorrt": "TensorRT",
     "openvino": "OpenVINO",
     "compile": "torch.compile",
+    "packed": "torch without padding",
 }
 IN_ONNXRUNTIME = ("onnxruntime", "tensorrt")
 
@@ -32,7 +35,7 @@ class Outputs(NamedTuple):
 
 
 class Pending(NamedTuple):
-    """A pass that has been launched. `result` waits for it."""
+    """A pass that has been launched. `result` waits for it, once a replica's other models have launched theirs."""
 
     result: Callable[[], Outputs]
 
@@ -61,7 +64,12 @@ class Engine(ABC):
             rows: The number of items. The default is the length of the first input.
         """
         collect = self._timed(lambda: self._launch(inputs, rows))
-        return Pending(lambda: self._timed(collect))
+
+        def result() -> Outputs:
+            let_others_launch()
+            return self._timed(collect)
+
+        return Pending(result)
 
     def run(self, inputs: Any) -> NDArray[np.float32]:
         """Return the outputs of a pass."""

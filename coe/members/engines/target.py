@@ -37,11 +37,14 @@ def target_of(member: Member, written: Variant) -> Target:
     Raises:
         Unavailable: It is placed on a GPU that torch cannot use. ONNX Runtime checks its own when it loads.
     """
+    device = placed()
     if written.engine in IN_ONNXRUNTIME:
-        device = placed()
         return Target("cuda" if device is not None and device.gpu else "cpu", written)
 
     kind = torch_device.chosen_device(member.name, written.precision)
+    if device is not None and device.compiles:
+        written = written._replace(engine="compile")
+
     half = member.gpu_precision
     is_pinned = member.precision is not None or written.precision != "float32"
     if kind == "cpu" or half is None or is_pinned or torch_device.capability() < LEAST_CAPABILITY[half]:

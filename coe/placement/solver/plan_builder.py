@@ -21,7 +21,7 @@ from coe.cost.item_work import replica_work, with_work, work_by_length
 from coe.cost.model import SECONDS_PER_HOUR, node_lines, usage_line
 from coe.cost.network import bandwidth_bytes_per_s, router_traffic
 from coe.cost.paid_capacity import idle_lines
-from coe.cost.shared_replicas import shared_models
+from coe.cost.shared_replicas import compiled_models, shared_models
 from coe.cost.sites import call_traffic, with_routers_at
 from coe.placement.solver.candidates import PlacedCandidate, PlanningInputs
 from coe.placement.solver.check import (
@@ -220,6 +220,7 @@ def _placements(placed: PlacedCandidate, inputs: PlanningInputs) -> tuple[Placem
             memory_gib=column.memory_gib or None,
             price_factor=0.0 if column.calls_deployment else column_price_factor(problem, solution, c),
             shared=shared_models(group, profiles, column.device, share, mean_batch[c]) if group else (),
+            compiled=compiled_models(members, profiles, column.device),
             work_by_length=work_by_length(work, inputs.sample),
             memory_share=reservation(colocated[c], list(colocated.values())) if c in colocated else None,
         )

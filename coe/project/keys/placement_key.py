@@ -26,7 +26,7 @@ from coe.cost.paid_capacity import RESERVED_SUFFIX
 from coe.errors import Command, InvalidInput, Problem, gathered
 from coe.placement.solver.columns import fits_only_colocated, takes_any_share, writable_shares
 from coe.placement.solver.pins import Pin, Pins
-from coe.placement.solver.sharing import can_share
+from coe.placement.solver.sharing import can_share, can_share_steps
 from coe.project.entries import Place, Places
 from coe.project.keys.cascade_key import cascade_entries
 from coe.types import Offer, Plan, Prices, Profile, Profiles
@@ -53,17 +53,24 @@ def parse_placement(placement: Mapping[str, Places], prices: Prices, profiles: P
         for member, places in placement.items()
     ]
     pins = tuple(pin for model_pins in gathered(*steps) for pin in model_pins)
-    _validate_sharing(pins, profiles, location)
+    _validate_sharing(pins, prices, profiles, location)
     return pins
 
 
-def _validate_sharing(pins: Pins, profiles: Profiles, location: str) -> None:
+def _validate_sharing(pins: Pins, prices: Prices, profiles: Profiles, location: str) -> None:
     """Raise `InvalidInput` for a model that must share its replicas, but has no model to share them with."""
+    gpu_types = {offer.node_type for offer in prices.offers if offer.accelerators_per_node}
+    on_gpus = {pin.member for pin in pins if pin.node_types & gpu_types and not pin.on_vcpus}
+
     members = dict.fromkeys(pin.member for pin in pins if pin.shared)
     for member in members:
-        if not any(can_share(member, other, profiles, pins) for other in members if other != member):
-            rule = "needs another model with the same entry and a preprocessing step in common"
-            remedy = "remove `shared`, or give the same entry to the other image or text models of its tier"
+        may_join = can_share if member in on_gpus else can_share_steps
+        if not any(may_join(member, other, profiles, pins) for other in members if other != member):
+            rule = (
+                "needs another model with the same entry. Both must have a preprocessing step in common, or run in "
+                "torch on a GPU"
+            )
+            remedy = "remove `shared`, or give the same entry to the other such models of its tier"
             raise InvalidInput(Problem(f"{location}.{member}.shared", rule, "true", remedy))
 
 

@@ -1,4 +1,4 @@
-"""The `share_replicas` key of `coe.yaml`. The planner lets models share replicas only if they have a step in common."""
+"""The `share_replicas` key of `coe.yaml`. `NodeProfiles.is_fusable` applies it to models without a common step."""
 
 from __future__ import annotations
 

@@ -107,7 +107,17 @@ class NodeProfiles:
             with_activations(profile, self.cpu_times[profile.member]) if profile.accelerator in real_gpus else profile
             for profile in profiles.values()
         )
-        return [self._with_stated_memory(profile) for profile in counted]
+        return [self._with_fusability(self._with_stated_memory(profile)) for profile in counted]
+
+    def is_fusable(self, model: str) -> bool:
+        """Return whether a model may run side by side with others in one process on a GPU."""
+        member = self.pool.member(model)
+        runs_in_torch = member.runs_in_torch(self.cpu_times[model].variant)
+        return self.project.file.share_replicas and runs_in_torch and not member.is_prompted
+
+    def _with_fusability(self, profile: Profile) -> Profile:
+        is_fusable = profile.accelerator in self.hardware.real_gpus and self.is_fusable(profile.member)
+        return profile.model_copy(update={"is_fusable": is_fusable})
 
     def _with_common_largest_batch(self, profiles: dict[tuple[str, str], Profile]) -> dict[tuple[str, str], Profile]:
         """Extend the profiles to the largest batch that any model gains from on a GPU. Given timings are left out."""

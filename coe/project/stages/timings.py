@@ -200,8 +200,13 @@ class Timings:
         timer = replace(self._timer, pool=self._timer.pool.model_copy(update={"members": (copy,)}))
         return timer.time_model(copy, fingerprint(copy, self._project.folder), for_gpus=False)
 
-    def measure(self, address: str) -> Profiles:
-        """Profile the models on a Ray cluster, or on a temporary one for ``here``, and store the measurements."""
+    def measure(self, address: str, tiers: Sequence[Sequence[str]] = ()) -> Profiles:
+        """Profile the models, and store the measurements.
+
+        Args:
+            address: That of a Ray cluster, or ``here`` for a temporary one.
+            tiers: The models of the tiers that are also timed together, as far as they can be fused.
+        """
         from coe.serving.cluster.temporary_cluster import temporary_gpu_cluster  # imports Ray
 
         with self._pricing.including_all_gpus():
@@ -212,7 +217,7 @@ class Timings:
             try:
                 offers = self._pricing.prices.offers
                 with temporary_gpu_cluster(offers) if address == HERE else nullcontext(address) as cluster_address:
-                    self._measure_and_store(cluster_address)
+                    self._measure_and_store(cluster_address, tiers)
             except InvalidInput as error:
                 if not servers:
                     raise
@@ -301,6 +306,8 @@ class Timings:
         inputs["timings"] = digest(project.file.timings, *(p.fingerprint() for p in imported_profiles(project)))
         if project.file.memory_gib:
             inputs["memory"] = digest(project.file.memory_gib)
+        if not project.file.share_replicas:
+            inputs["share_replicas"] = "false"
         inputs |= {f"server {server.member.name}": server.fingerprint() for server in self.servers()}
         inputs |= {f"deployment {profile.member}": digest(profile.timings) for profile in self._deployment_profiles()}
         if nodes.has_half_precision:
@@ -364,11 +371,13 @@ class Timings:
 
     # --- Measurements -------------------------------------------------------------------------------------------------
 
-    def _measure_and_store(self, address: str) -> None:
+    def _measure_and_store(self, address: str, tiers: Sequence[Sequence[str]]) -> None:
         self._cached_profiles()  # brings the recorded inputs up to date
         hardware = self._pricing.hardware
         pool = self.pool()
-        new, errors = self._profile_on_cluster(address, hardware, pool)
+        new, errors = self._profile_on_cluster(
+            address, hardware, pool, self._fusable_groups(tiers), tries_compiling=True
+        )
 
         # A saving must not compare a measurement with an estimate.
         reference = next((m for m in pool.members if m.name == self._reference and m.gpu_precision), None)
@@ -381,6 +390,12 @@ class Timings:
         if errors:
             announce(self._project, "The other models' timings were stored.")
             raise errors[0]
+
+    def _fusable_groups(self, tiers: Sequence[Sequence[str]]) -> list[list[str]]:
+        nodes = self.node_profiles()
+        fusable = set(filter(nodes.is_fusable, nodes.cpu_times))
+        groups = {frozenset(fusable.intersection(tier)) for tier in tiers}
+        return sorted(sorted(group) for group in groups if len(group) > 1)
 
     @property
     def _reference(self) -> str:
@@ -402,7 +417,15 @@ class Timings:
             profiles = self._all_profiles(nodes, measured)
             cache.store(name, cache.recorded_inputs(name), partial(_write_profiles, profiles))
 
-    def _profile_on_cluster(self, address: str, hardware: Hardware, pool: Pool) -> tuple[list[Profile], list[CoeError]]:
+    def _profile_on_cluster(
+        self,
+        address: str,
+        hardware: Hardware,
+        pool: Pool,
+        groups: Sequence[Sequence[str]] = (),
+        *,
+        tries_compiling: bool = False,
+    ) -> tuple[list[Profile], list[CoeError]]:
         """Run a pool's models on a cluster. Return their profiles, except on simulated GPUs, and any errors."""
         from coe.project.code_packages import packages
         from coe.serving.cluster.profile import profile_members  # imports Ray
@@ -410,9 +433,9 @@ class Timings:
         project = self._project
         real_gpus = hardware.real_gpus
 
-        def upload_code(member: Member) -> str | None:
-            references = {member.name: [member]}
-            return packages(project, "cluster", references, lambda _: None).get(member.name)
+        def upload_code(*members: Member) -> str | None:
+            name = "+".join(member.name for member in members)
+            return packages(project, "cluster", {name: list(members)}, lambda _: None).get(name)
 
         errors: list[CoeError] = []
 
@@ -435,6 +458,8 @@ class Timings:
             address,
             sample=self._timer.rows,
             tries_larger=True,
+            tries_compiling=tries_compiling,
+            groups=groups,
             today=date.today().isoformat(),
             progress=lambda done, total: project.progress(PROFILING, done, total),
             code=upload_code,

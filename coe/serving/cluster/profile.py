@@ -3,6 +3,8 @@
 Each member is timed in a process of its own, which owns a whole device and is placed like the service's replicas, with the same
 runners and the same pacing. A head node is profiled only if it has GPUs. Of several node types with
 the same accelerator only the first in the price list is measured.
+
+On a real GPU, a network is also timed compiled, and the networks of a tier are timed together in one process.
 """
 
 from __future__ import annotations
@@ -13,9 +15,9 @@ import platform
 import textwrap
 import threading
 import time
-from collections.abc import Callable, Sequence
+from collections.abc import Callable, Iterator, Sequence
 from concurrent.futures import ThreadPoolExecutor
-from contextlib import closing
+from contextlib import closing, contextmanager, suppress
 from dataclasses import dataclass, replace
 from importlib import metadata
 from pathlib import Path
@@ -29,12 +31,14 @@ from coe.cost import accelerators
 from coe.cost.estimate import LARGE_BATCH_SIZES, MIN_BATCH_GAIN
 from coe.cost.fees import hosted_model
 from coe.cost.gpu_time import supports
+from coe.cost.shared_replicas import fused_timing_of, with_fused_timing
 from coe.errors import CoeError, InvalidInput, Problem, Unavailable
 from coe.members.base import BatchReply, Checked, as_inputs, blank_batch
 from coe.members.code import fingerprint
-from coe.members.devices.assignment import Device, is_out_of_memory
+from coe.members.devices.assignment import CPU, Device, is_out_of_memory
 from coe.members.devices.local_hardware import cpu_name, listed_gpus, visible_gpus
 from coe.members.predict import answered
+from coe.members.profiling.compilation import has_equal_outputs, is_faster
 from coe.members.profiling.estimate import is_cpu_only, time_batches, waiting
 from coe.members.profiling.measure import MIN_RUNS, forget_caches, measure
 from coe.members.profiling.quote import refuse_unlisted
@@ -50,12 +54,13 @@ from coe.serving.cluster.labels import (
     simulated_device,
 )
 from coe.serving.cluster.nodes import NODE_ID_LABEL, Selector, possible_offers
+from coe.serving.fused_timing import loaded_pipeline, time_pipeline, trial_placement
 from coe.serving.inventory import read_nodes
 from coe.serving.model_loading import device_of, loaded_on
 from coe.serving.replica_server import ReplicaServer
 from coe.serving.transport import Address, ReplicaConnection
-from coe.types import BatchTiming, Member, Offer, Pool, Prices, Profile, Profiles
-from coe.types.variants import Variant
+from coe.types import BatchTiming, Member, Offer, Placement, Pool, Prices, Profile, Profiles
+from coe.types.variants import Engine, Variant
 from coe.utils.event_loop import outside_event_loop
 
 BATCH_SIZES = (1, 2, 4, 8, 16, 32)
@@ -64,10 +69,12 @@ HOP_CALLS = 200
 READY_TIMEOUT_S = 90.0
 AT_ONCE = 2
 """Node types that are profiled at the same time: simulated ones share the cores of one machine."""
+_WITHOUT_COMPILER_CACHES = {"TORCHINDUCTOR_FORCE_DISABLE_CACHES": "1"}
+"""A measured start time must hold for a new node."""
 
 Progress = Callable[[int, int], None]
-Code = Callable[[Member], str | None]
-"""Member -> the URI from which the connected cluster's nodes get its code and weights; None where it has none."""
+Code = Callable[..., str | None]
+"""Members -> the URI from which the connected cluster's nodes get their code and weights; None where they have none."""
 Repeated = Callable[[Profile, BatchReply], None]
 Skip = Callable[[Member, Offer, CoeError], None]
 
@@ -83,6 +90,7 @@ class MemberTimings:
     decodes_in_threads: bool = False
     repeated: BatchReply | None = None
     is_simulated: bool = False
+    engine: Engine = "torch"
 
 
 def profile_members(
@@ -101,6 +109,8 @@ def profile_members(
     rows: NDArray[Any] | None = None,
     repeated: Repeated | None = None,
     tries_larger: bool = False,
+    tries_compiling: bool = False,
+    groups: Sequence[Sequence[str]] = (),
     skip: Skip | None = None,
 ) -> Profiles:
     """Time every member of the pool on every accelerator that the cluster at `address` and the price list both have.
@@ -114,6 +124,9 @@ def profile_members(
     one at a time. Without `code`, every node needs `base_dir`. `repeated` gets each member's reply to
     `rows` on each GPU type. With `tries_larger`, the batch size on a GPU is then doubled for as long as that lowers the time
     per item and fits in memory. With `skip`, a member that fails on a node type is passed to it, unless all do.
+
+    With `tries_compiling`, a network gets its compiled times on a real GPU if they are better and its outputs for
+    `rows` are equal. Each of the `groups` of members gets a `FusedTiming` there.
 
     Raises `Unavailable` where the cluster cannot be reached or a node type has no free or usable device, and `InvalidInput` for a
     cluster without any node of the price list, for members that do not run, and for hosted models without a price.
@@ -147,6 +160,8 @@ def profile_members(
             sample=sample,
             rows=rows,
             tries_larger=tries_larger,
+            tries_compiling=tries_compiling,
+            groups=groups,
         )
         failures: list[_Failure] | None = None if skip is None else []
         with ThreadPoolExecutor(AT_ONCE) as threads:
@@ -181,6 +196,8 @@ class _Measurement:
     sample: NDArray[Any] | None
     rows: NDArray[Any] | None = None
     tries_larger: bool = False
+    tries_compiling: bool = False
+    groups: Sequence[Sequence[str]] = ()
 
 
 class _Counter:
@@ -237,16 +254,12 @@ def _profiles_on(
     failures: list[_Failure] | None,
 ) -> list[Profile]:
     """Profiles of all members on one node type. A member's error is added to `failures` if given, and else raised."""
-    profiles, hop_p99_s = [], None
+    probers = _Probers(offer, selector, work, counter, code)
+    profiles: dict[str, Profile] = {}
+    hop_p99_s = None
+
     for member in _members_on(offer, work.pool, work.base_dir):
-        options, folder = replica_options(offer, 1.0) | {"label_selector": selector}, str(work.base_dir)
-        if code is not None:
-            with counter.lock:  # packages are made in one folder
-                uri = code(member)
-            options, folder = options | ({} if uri is None else {"runtime_env": {"working_dir": uri}}), "."
-        actor = ray.remote(_Prober).options(**options).remote(work.pool, folder)
-        try:
-            _answer_of(actor.echo.remote(blank_batch(work.pool, 1)), offer, READY_TIMEOUT_S)
+        with probers.started([member]) as actor:
             hop_p99_s = hop_p99_s or _hop_p99_s(actor, offer, max(work.batch_sizes), work.pool)
             try:
                 measured = _answer_of(actor.measure.remote(member.name, work, offer), offer, None)
@@ -256,26 +269,97 @@ def _profiles_on(
                 failures.append(_Failure(member, offer, error))
                 counter.step()
                 continue
+
+        compiled = probers.compiled_if_better(member, measured)
+        measured = compiled or measured
+        profiles[member.name] = Profile(
+            member=member.name,
+            accelerator=offer.accelerator,
+            timings=measured.timings,
+            memory_gib=measured.memory_gib,
+            load_s=measured.load_s,
+            hop_p99_s=hop_p99_s,
+            origin="measured",
+            timed_on="simulated_node" if measured.is_simulated else None,
+            source=f"{offer.node_type}: {measured.device}" + (", with torch.compile" if compiled else ""),
+            date=work.today,
+            code=fingerprint(member, work.base_dir),
+            decodes_in_threads=measured.decodes_in_threads,
+            engine="compile" if compiled else None,
+        )
+        counter.step(profiles[member.name], measured.repeated)
+
+    for group in work.groups:
+        if profiles.keys() >= set(group):
+            timed = probers.with_time_together([profiles[name] for name in group])
+            profiles |= {profile.member: profile for profile in timed}
+    return list(profiles.values())
+
+
+@dataclass(frozen=True)
+class _Probers:
+    """Starts the processes that measure on one node type. Each has a whole device, and makes one measurement."""
+
+    offer: Offer
+    selector: Selector
+    work: _Measurement
+    counter: _Counter
+    code: Code | None
+
+    @contextmanager
+    def started(self, members: Sequence[Member]) -> Iterator[Any]:
+        """Return a context with a `_Prober` that has the files of these members."""
+        runtime_env: dict[str, Any] = {"env_vars": _WITHOUT_COMPILER_CACHES}
+        if self.code is not None:
+            with self.counter.lock:  # packages are made in one folder
+                uri = self.code(*members)
+            runtime_env |= {} if uri is None else {"working_dir": uri}
+
+        folder = str(self.work.base_dir) if self.code is None else "."
+        options = replica_options(self.offer, 1.0) | {"label_selector": self.selector, "runtime_env": runtime_env}
+        actor = ray.remote(_Prober).options(**options).remote(self.work.pool, folder)
+        try:
+            _answer_of(actor.echo.remote(blank_batch(self.work.pool, 1)), self.offer, READY_TIMEOUT_S)
+            yield actor
         finally:
             ray.kill(actor)
-        profiles.append(
-            Profile(
-                member=member.name,
-                accelerator=offer.accelerator,
-                timings=measured.timings,
-                memory_gib=measured.memory_gib,
-                load_s=measured.load_s,
-                hop_p99_s=hop_p99_s,
-                origin="measured",
-                timed_on="simulated_node" if measured.is_simulated else None,
-                source=f"{offer.node_type}: {measured.device}",
-                date=work.today,
-                code=fingerprint(member, work.base_dir),
-                decodes_in_threads=measured.decodes_in_threads,
-            )
+
+    def compiled_if_better(self, member: Member, eager: MemberTimings) -> MemberTimings | None:
+        """Return a member's compiled timings, or None if it stays as it is."""
+        is_eligible = self.work.tries_compiling and member.may_be_compiled and eager.engine == "torch"
+        if not is_eligible or eager.repeated is None or eager.is_simulated:
+            return None
+
+        try:
+            with self.started([member]) as actor:
+                task = actor.measure.remote(member.name, self.work, self.offer, compiles=True)
+                compiled: MemberTimings = _answer_of(task, self.offer, None)
+        except CoeError:  # it cannot be compiled there
+            return None
+
+        assert compiled.repeated is not None
+        is_equal = has_equal_outputs(member, compiled.repeated.probs, eager.repeated.probs)
+        return (
+            compiled
+            if compiled.engine == "compile" and is_equal and is_faster(compiled.timings, eager.timings)
+            else None
         )
-        counter.step(profiles[-1], measured.repeated)
-    return profiles
+
+    def with_time_together(self, alone: Sequence[Profile]) -> Sequence[Profile]:
+        """Return the profiles of a group's members with its `FusedTiming`, if it runs on a real GPU of this type."""
+        if not self.offer.accelerators_per_node or any(profile.timed_on for profile in alone):
+            return alone
+
+        sizes = sorted(set.intersection(*({timing.batch_size for timing in profile.timings} for profile in alone)))
+        compiled = [profile.member for profile in alone if profile.engine == "compile"]
+        placement = trial_placement([profile.member for profile in alone], sizes[-1], compiled)
+
+        # A group that fails, as for lack of memory, keeps the sum of its members' times and memory.
+        with suppress(CoeError), self.started([self.work.pool.member(name) for name in placement.members]) as actor:
+            task = actor.measure_together.remote(placement, sizes, self.work, self.offer)
+            fused = fused_timing_of(alone, *_answer_of(task, self.offer, None))
+            return [with_fused_timing(profile, fused) for profile in alone]
+        return alone
 
 
 def _answer_of(task: Any, offer: Offer, timeout_s: float | None) -> Any:
@@ -327,7 +411,7 @@ async def _straight_s(address: Address, batch: NDArray[Any]) -> list[float]:
 
 
 class _Prober:
-    """An actor on the node that loads, times and closes one member."""
+    """An actor on the node that loads and times one member, or one group."""
 
     def __init__(self, pool: Pool, base_dir: str) -> None:
         self._pool = pool
@@ -350,9 +434,21 @@ class _Prober:
         port = ReplicaServer("prober", ray.util.get_node_ip_address(), lambda: self._reply)
         return asyncio.run_coroutine_threadsafe(port.address(router_host), loop).result()
 
-    def measure(self, name: str, work: _Measurement, offer: Offer) -> MemberTimings:
+    def measure(self, name: str, work: _Measurement, offer: Offer, *, compiles: bool = False) -> MemberTimings:
         """Time one member on this node, which is of that offer."""
-        return measured_on(device_of(offer, 1.0), self._pool.member(name), work, self._base_dir)
+        device = device_of(offer, 1.0)
+        return measured_on(device and replace(device, compiles=compiles), self._pool.member(name), work, self._base_dir)
+
+    def measure_together(
+        self, placement: Placement, sizes: Sequence[int], work: _Measurement, offer: Offer
+    ) -> tuple[tuple[BatchTiming, ...], str]:
+        """Time the members of a shared replica, with one thread for preprocessing. Return the timings and their source."""
+        device = replace(device_of(offer, 1.0) or CPU, threads=1)
+        pipeline = loaded_pipeline(self._pool, placement, self._base_dir, device)
+
+        make_batch = _batches(self._pool.member(placement.member), self._pool, work.sample)
+        timings = time_pipeline(pipeline, make_batch, sizes, min_runs=work.min_runs, max_s=work.max_s)
+        return timings, f"{offer.node_type}: {describe_device()}"
 
 
 def measured_on(device: Device | None, member: Member, work: _Measurement, base_dir: Path) -> MemberTimings:
@@ -360,12 +456,12 @@ def measured_on(device: Device | None, member: Member, work: _Measurement, base_
     is_gpu, simulated = device is not None and bool(device.gpu), simulated_device()
     started = time.perf_counter()
     runner = loaded_on(device and replace(device, threads=1), member, work.pool, base_dir)
-    load_s = time.perf_counter() - started
     with closing(runner):
         make_batch = _batches(member, work.pool, work.sample)
         if is_gpu:  # as a replica does
             runner.inner.optimize(LARGE_BATCH_SIZES[-1] if work.tries_larger else max(work.batch_sizes))
         memory = _memory_by_size(runner, make_batch, work.batch_sizes) if is_gpu else {}
+        load_s = time.perf_counter() - started  # on a GPU, with any capture or compilation
         between = None if simulated is None else forget_caches()  # simulated nodes compute on a shared CPU
         wait_s: dict[int, float] = {}
         if simulated is not None:  # its clock is CPU time, which leaves out waiting
@@ -424,6 +520,7 @@ def measured_on(device: Device | None, member: Member, work: _Measurement, base_
             runner.inner.decodes_in_threads,
             repeated,
             is_simulated,
+            runner.inner.variant.engine,
         )
 
 
