@@ -12,6 +12,7 @@ If a config file names it, Ray calls it in a task on any node (see `coe.deploy.c
 
 import dataclasses
 import os
+import shlex
 import sys
 from collections.abc import Callable, Iterator
 from contextlib import AbstractContextManager, contextmanager
@@ -42,9 +43,11 @@ from coe.deploy.services.other_applications import announce_start, announce_upda
 from coe.deploy.services.registry import find_entry
 from coe.deploy.services.resolution import identify_plan
 from coe.deploy.services.service_record import history_on_head
+from coe.deploy.services.written_folder import approve_in_project
 from coe.deploy.user_application import target_application
 from coe.errors import CoeError, Command, InvalidInput, Problem, Unavailable
 from coe.project.approval import Approved, approve
+from coe.project.fleet_file import is_fleet
 from coe.project.folder import ProjectFolder
 from coe.project.running import without_http
 from coe.project.services import naming_application
@@ -58,6 +61,8 @@ from coe.serving.cluster.served_plans import is_ready_with
 from coe.types import Plan
 
 if TYPE_CHECKING:
+    from coe.deploy.commands import Classifiers
+    from coe.deploy.fleets.tenancy import Tenant
     from coe.deploy.up.deployment import Deployment
 
 
@@ -107,7 +112,7 @@ class PlannedArgs(CascadeArgs):
 
 @dataclasses.dataclass(frozen=True)
 class _SavedPlan:
-    """The `PlanSource` of a cluster folder. Its project's evidence was considered when it was written."""
+    """The `PlanSource` of a cluster folder. `approve_in_project` considers its project's evidence."""
 
     args: PlannedArgs
     project: None = None
@@ -145,29 +150,49 @@ def planned(args: PlannedArgs) -> Application:
 
 
 def _deploying(
-    args: ProjectArgs, *, is_config: bool, command: RunCommand | None = None
+    args: ProjectArgs, *, is_config: bool, command: RunCommand | None = None, tenant: Tenant | None = None
 ) -> AbstractContextManager[Deployment]:
-    """Enter the deployment sequence, after connecting to the cluster if necessary."""
-    from coe.cli.consent import ask_first
+    """Enter the deployment sequence for the project or for one of its fleet, after connecting to the cluster."""
     from coe.deploy.commands import Classifiers
-    from coe.opening import kind_of
 
-    folder = _find_folder([args.project], "coe.yaml", "args.project")
-    ask_first(folder)
-    kind = kind_of(ProjectFolder(folder))
-    if not isinstance(kind, Classifiers):
-        remedy = f"serve it with: {Command('up')}"
-        raise InvalidInput(Problem(str(folder / "coe.yaml"), "describes an LLM gateway", remedy=remedy))
-
-    if not ray.is_initialized():  # on the command line, before Ray Serve connects
-        has_cluster = _connect_or_start_ray()
-        args.local = args.local or not has_cluster
+    kind = _open_classifiers(args) if tenant is None else Classifiers(tenant)
+    _connect(args)
 
     needs_nodes = not _waits_for_nodes(args)
     intent = None if command is None else _intent_of(command)
     return kind.deploying(
         is_local=args.local, needs_nodes=needs_nodes, is_config=is_config, notify=_notify, intent=intent
     )
+
+
+def _open_classifiers(args: ProjectArgs) -> Classifiers:
+    from coe.cli.consent import ask_before_deploying
+    from coe.deploy.commands import Classifiers
+    from coe.opening import kind_of
+
+    folder = _project_folder(args)
+    if is_fleet(folder):
+        rule = "lists several projects, but a builder returns one application"
+        remedy = f"run: {shlex.join(['serve', 'run', 'coe.serve:app', f'project={folder}'])}"
+        raise InvalidInput(Problem(str(folder / "coe.yaml"), rule, remedy=remedy))
+
+    ask_before_deploying(folder)
+    kind = kind_of(ProjectFolder(folder))
+    if not isinstance(kind, Classifiers):
+        remedy = f"serve it with: {Command('up')}"
+        raise InvalidInput(Problem(str(folder / "coe.yaml"), "describes an LLM gateway", remedy=remedy))
+    return kind
+
+
+def _project_folder(args: ProjectArgs) -> Path:
+    return _find_folder([args.project], "coe.yaml", "args.project")
+
+
+def _connect(args: ProjectArgs) -> None:
+    """Connect on the command line, where Ray Serve has not yet. Without a cluster, every model runs here."""
+    if not ray.is_initialized():
+        has_cluster = _connect_or_start_ray()
+        args.local = args.local or not has_cluster
 
 
 def _intent_of(command: RunCommand) -> Intent:
@@ -216,8 +241,11 @@ def _join_proxy(blueprint: Blueprint) -> None:
 
 
 def _approve_saved(args: PlannedArgs, application: str | None) -> Approved[_SavedPlan]:
-    """Approve a saved plan against the head node's record of the application that it would update."""
-    entry = find_entry(args.plan.name, application or args.plan.name) if ray.is_initialized() else None
+    """Approve a saved plan against its project, and the head node's record of the application that it would update."""
+    application = application or args.plan.name
+    approve_in_project(args.plan, args.folder, application)
+
+    entry = find_entry(args.plan.name, application) if ray.is_initialized() else None
     return approve(_SavedPlan(args), "service", history_on_head(entry, _notify))
 
 
@@ -239,29 +267,54 @@ def _build_plan(approved: Approved[_SavedPlan]) -> Blueprint:
 
 def _run_project(command: RunCommand, args: ProjectArgs) -> NoReturn:
     """Carry out `serve run coe.serve:app`."""
+    if is_fleet(folder := _project_folder(args)):
+        _run_fleet(command, args, folder)
 
-    def deploy(foreground: ForegroundApplication) -> None:
-        with naming_application(command.name), _deploying(args, is_config=False, command=command) as deployment:
-            project = deployment.packaged.source.project
-            blueprint = deployment.blueprint
+    foreground = ForegroundApplication(command, _notify)
+    _run_in_foreground(foreground, partial(_deploy_project, command, args, None, foreground))
 
-            mount = _mount(command, blueprint, deployment.identity, replace=args.replace)
-            begin = partial(deployment.begin, mount.route_prefix, mount.replaced)
-            finish = partial(deployment.finish, mount.name)
-            url = foreground.deploy(blueprint, mount, wait_for_nodes=_waits_for_nodes(args), begin=begin, finish=finish)
 
-            if _intent_of(command).is_temporary:
-                record_foreground(project.cache, url)
+def _run_fleet(command: RunCommand, args: ProjectArgs, folder: Path) -> NoReturn:
+    from coe.cli.consent import ask_first
+    from coe.deploy.fleets.foreground import ForegroundFleet
 
-        _notify_ready(mount.name, url)
+    foreground = ForegroundFleet(folder, command, _notify)
 
-    _run_in_foreground(command, deploy)
+    def deploy() -> None:
+        ask_first(folder)
+        _connect(args)
+        deploy_one = partial(_deploy_project, command, args)
+        foreground.deploy_each(deploy_one, is_local=args.local, needs_nodes=not _waits_for_nodes(args))
+
+    _run_in_foreground(foreground, deploy)
+
+
+def _deploy_project(
+    command: RunCommand, args: ProjectArgs, tenant: Tenant | None, foreground: ForegroundApplication
+) -> None:
+    with (
+        naming_application(command.name),
+        _deploying(args, is_config=False, command=command, tenant=tenant) as deployment,
+    ):
+        project = deployment.packaged.source.project
+        blueprint = deployment.blueprint
+
+        mount = _mount(command, blueprint, deployment.identity, replace=args.replace)
+        begin = partial(deployment.begin, mount.route_prefix, mount.replaced)
+        finish = partial(deployment.finish, mount.name)
+        url = foreground.deploy(blueprint, mount, wait_for_nodes=_waits_for_nodes(args), begin=begin, finish=finish)
+
+        if _intent_of(command).is_temporary:
+            record_foreground(project.cache, url)
+
+    _notify_ready(mount.name, url)
 
 
 def _run_plan(command: RunCommand) -> NoReturn:
     """Carry out `serve run coe.serve:planned`."""
+    foreground = ForegroundApplication(command, _notify)
 
-    def deploy(foreground: ForegroundApplication) -> None:
+    def deploy() -> None:
         # With `--reload`, the folder may have been written again since Ray parsed the arguments.
         args = PlannedArgs.model_validate(dict(argument.split("=", 1) for argument in command.arguments))
         folder = args.folder or "."
@@ -287,7 +340,7 @@ def _run_plan(command: RunCommand) -> NoReturn:
         url = foreground.deploy(blueprint, mount, wait_for_nodes=_waits_for_nodes(args))
         _notify_ready(mount.name, url)
 
-    _run_in_foreground(command, deploy)
+    _run_in_foreground(foreground, deploy)
 
 
 def _mount(command: RunCommand, blueprint: Blueprint, identity: Identity, *, replace: bool) -> Mount:
@@ -300,11 +353,10 @@ def _mount(command: RunCommand, blueprint: Blueprint, identity: Identity, *, rep
     )
 
 
-def _run_in_foreground(command: RunCommand, deploy: Callable[[ForegroundApplication], None]) -> NoReturn:
+def _run_in_foreground(foreground: ForegroundApplication, deploy: Callable[[], None]) -> NoReturn:
     """Deploy an application and end the command. Ctrl-C or an error deletes that application only."""
-    foreground = ForegroundApplication(command, _notify)
     try:
-        foreground.run(lambda: deploy(foreground))
+        foreground.run(deploy)
     except KeyboardInterrupt:
         foreground.delete()
     except Exception:
@@ -341,13 +393,16 @@ def _read_written_config(folder: str) -> dict[str, Any]:
     path = _find_folder([folder], "serve.yaml", "folder") / "serve.yaml"
     try:
         config: dict[str, Any] = yaml.safe_load(path.read_text(encoding="utf-8"))
-        is_written = [entry["import_path"] for entry in config["applications"]] == [WRITTEN_IMPORT_PATH]
+        is_written = {entry["import_path"] for entry in config["applications"]} == {WRITTEN_IMPORT_PATH}
     except yaml.YAMLError, UnicodeDecodeError, KeyError, TypeError:
         is_written = False
 
     if not is_written:
         remedy = "run `coe plan --write cluster` in the project, and pass folder=cluster"
         raise InvalidInput(Problem(str(path), "must be a plan of classifiers from `coe plan --write`", remedy=remedy))
+    if len(config["applications"]) > 1:
+        remedy = f"run: {shlex.join(['serve', 'run', str(path)])}"
+        raise InvalidInput(Problem(str(path), "has several applications, but a builder returns one", remedy=remedy))
     return config
 
 
@@ -359,10 +414,11 @@ def _upload_models(args: PlannedArgs, written_folder: Path) -> PlannedArgs:
     """Upload the models in a folder from `coe plan --write`, and return arguments that point to them and the tokens."""
     # The folder may have been copied since it was written, so look in the usual places too.
     folder = _find_folder([str(written_folder), FOLDER, written_folder.name, "."], PROJECT, "args.folder")
-    models = folder / PROJECT
+    subfolder = "" if args.plan.tenancy is None else f"/{args.plan.name}"
+    models = folder / f"{PROJECT}{subfolder}"
 
     if folder == Path(FOLDER) and capabilities.NODE_FOLDERS.is_available and is_same_on_all_nodes(models):
-        uri = PROJECT_URI
+        uri = PROJECT_URI + subfolder
     elif is_too_large(models):
         capabilities.NODE_FOLDERS.require(str(models), f"over {MAX_BYTES // 2**20} MiB", USE_BUCKET)
         rule = f"must be at most {MAX_BYTES // 2**20} MiB to be uploaded through Ray"

@@ -11,13 +11,14 @@ from typing import Annotated
 
 import typer
 
-from coe.cli.consent import ask_first, is_attended
+from coe.cli.consent import ask_before_deploying, ask_first, is_attended
 from coe.cli.console import HERE, WORD_SEPARATOR, Folder, Yes, place, refuse_together, say, set_project, show, steps
 from coe.errors import InvalidInput, Problem, is_cluster_folder
 from coe.gateway.project.kind import Gateway
 from coe.io.storage import files
 from coe.opening import kind_of
 from coe.project.file import FILE
+from coe.project.fleet_file import is_fleet
 from coe.project.folder import ProjectFolder, locked, run_as_reader
 from coe.project.kind import BenchOptions, Output, PlanOptions, ProjectKind, ReportOptions, SimulateOptions, json_text
 from coe.project.quantities import increase, per_second
@@ -129,6 +130,12 @@ def check(
         rule = "applies to a request log, not to a project"
         raise InvalidInput(Problem("--requests-per-month", rule, str(folder), "pass the log: coe check requests.jsonl"))
     ask_first(folder, yes=yes)
+    if is_fleet(folder):
+        from coe.cli.fleet_plans import check_fleet
+
+        _print(check_fleet(folder, partial(_agrees, yes=yes), svg=svg, as_json=as_json, name=name))
+        return
+
     with naming_application(name):
         _print(_read(folder, "coe check", lambda kind: kind.check(svg=svg, as_json=as_json), yes=yes))
 
@@ -190,7 +197,13 @@ def up(
       coe up --rollback
     """
     refuse_together(rollback=rollback, resume=resume)
-    ask_first(folder, yes=yes)
+    (ask_first if rollback else ask_before_deploying)(folder, yes=yes)
+    if is_fleet(folder):
+        from coe.cli.fleet_services import refuse_project_options, start_fleet
+
+        refuse_project_options(folder, "up", {"--rollback": rollback, "--resume": resume, "--name": name})
+        _print(start_fleet(folder, partial(_agrees, yes=yes), local=local, address=address, replace=replace))
+        return
 
     # A rollback takes the lock itself, since it may have to end an update that holds it.
     opened = _opened(folder, yes=yes) if rollback else _locked(folder, "coe up", yes=yes)
@@ -240,6 +253,13 @@ def down(
     from coe.deploy.services.shutdown import describe_other_service
     from coe.deploy.services.shutdown import down as end
     from coe.project.running import running
+
+    if is_fleet(folder):
+        from coe.cli.fleet_services import refuse_project_options, stop_fleet
+
+        refuse_project_options(folder, "down", {"--name": name})
+        stop_fleet(folder, address)
+        return
 
     set_project(folder)
     with naming_application(name):
@@ -301,6 +321,15 @@ def report(
     refuse_together(all=every, bench=benched, jobs=jobs, labels=labels, differing=differing, query=query)
     refuse_together(html=html, json=as_json, differing=differing)
     refuse_together(html=html, query=query)
+    if is_fleet(folder):
+        from coe.cli.fleet_services import refuse_project_options, report_fleet
+
+        flags = {"--bench": benched, "--jobs": jobs, "--differing": differing, "--details": details, "--focus": focus}
+        values = {"--labels": labels, "--query": query, "--cloud-export": exports and exports[0], "--name": name}
+        refuse_project_options(folder, "report", {**flags, **values})
+        _print(report_fleet(folder, month=month, html=html, as_json=as_json))
+        return
+
     if focus or exports or month is not None:
         refuse_together(focus=focus, json=as_json, html=html)
         option = "focus" if focus else "cloud_export" if exports else "month"
@@ -452,6 +481,13 @@ def plan(
     options = PlanOptions(
         changes, against, allowed, write, measure, svg, regions, as_json, as_yaml, details, trial, html
     )
+    if is_fleet(folder):
+        from coe.cli.fleet_plans import plan_fleet_folder
+        from coe.cli.fleet_services import write_fleet
+
+        _print(plan_fleet_folder(folder, options) if write is None else write_fleet(folder, write, options))
+        return
+
     if measure is None and write is None:
         _print(_read(folder, "coe plan", lambda kind: kind.plan(options, say)))
         return

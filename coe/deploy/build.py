@@ -195,6 +195,8 @@ def header(plan: AnyPlan) -> str:
     needed = "\n".join(f"  {n.count} x {n.node_type}" for n in plan.nodes)
     if isinstance(plan, ServerPlan):
         what = f"{', '.join(each.deployment for each in plan.placements)}: ${plan.usd_per_hour:.3f} per hour"
+    elif plan.tenancy is not None:
+        what = f"Nodes shared in the fleet {plan.tenancy.fleet}"
     else:
         what = f"{served_cascade(plan.cascade)}: ${plan.cost.usd_per_hour_allocation:.3f} per hour"
         what += f" at {plan.workload.rate_per_s:g} queries/s"
@@ -221,25 +223,28 @@ def _written_serve_file(
     plan: AnyPlan, config: dict[str, Any], folder: Path, project: Path | None, *, has_models: bool
 ) -> str:
     """The folder's `serve.yaml`. Unlike `rayservice.yaml`, it also runs where no image or launcher brings the files."""
-    lines, (application, *others) = header(plan).splitlines(), config["applications"]
+    lines, applications = header(plan).splitlines(), config["applications"]
     if isinstance(plan, Plan):
-        application = {**application, "import_path": WRITTEN_IMPORT_PATH}
+        applications = [{**application, "import_path": WRITTEN_IMPORT_PATH} for application in applications]
+        for application in applications:
+            if has_models:
+                application.pop("runtime_env")
+                application["args"] = {"folder": str(folder.resolve()), **application["args"]}
+            elif project is not None and not code_uri(config).startswith(IN_IMAGE):
+                application["args"] = {"digests": package_digests(plan, project), **application["args"]}
+
         if has_models:
-            application.pop("runtime_env")
-            application["args"] = {"folder": str(folder.resolve()), **application["args"]}
             lines += [
                 "This file works on `ray start`, `ray up` and KubeRay clusters that have coe installed on every node.",
                 f"The head node needs this folder at args.folder, at {FOLDER}, or in the working directory of `serve run`.",
             ]
-        elif project is not None and not code_uri(config).startswith(IN_IMAGE):
-            application["args"] = {"digests": package_digests(plan, project), **application["args"]}
-        if has_models and application["args"].get("access", {}).get("tokens") == TOKENS_THERE:
+        if has_models and any(each["args"].get("access", {}).get("tokens") == TOKENS_THERE for each in applications):
             lines.append(f"Routers on other nodes need {TOKENS} at the same path as on the head node.")
     elif has_models:
         lines.append(
             f"On nodes that you start yourself, first copy this folder to {FOLDER}. `ray up` and the image do that for you."
         )
-    written = {**config, "applications": [application, *others]}
+    written = {**config, "applications": applications}
     return first_line(plan, "Ray Serve config for serve run and serve deploy") + comment(*lines) + to_yaml(written)
 
 

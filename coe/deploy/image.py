@@ -56,11 +56,17 @@ TORCH_INDEX = "https://download.pytorch.org/whl"
 _LOCKED = re.compile(r"^([\w.-]+)(?:\[[^]]*\])?==([^\s;\\]+)", re.MULTILINE)
 
 
+def is_in_project_folder(uri: str) -> bool:
+    """Return whether a URI is `PROJECT_URI`, or the subfolder that a project of a fleet has in it."""
+    return PROJECT_URI in (uri, uri.rpartition("/")[0])
+
+
 def for_installed_ray(config: dict[str, Any]) -> dict[str, Any]:
     """Return a Serve config in which the head node uploads the image's models, if Ray cannot read them in place."""
 
     def with_upload(application: dict[str, Any]) -> dict[str, Any]:
-        if application.get("runtime_env") != {"working_dir": PROJECT_URI}:
+        environment = application.get("runtime_env", {})
+        if environment.keys() != {"working_dir"} or not is_in_project_folder(environment["working_dir"]):
             return application
 
         rest = {key: value for key, value in application.items() if key != "runtime_env"}

@@ -22,6 +22,7 @@ from coe.deploy.image import (
     Needs,
     content_tag,
     dockerfile,
+    is_in_project_folder,
     own_image,
     requirements_text,
     servers_text,
@@ -255,7 +256,8 @@ def _quota_notes(plan: AnyPlan, setup: ClusterSetup) -> Iterator[str]:
 
 def _image(plan: AnyPlan, serve: dict[str, Any], setup: ClusterSetup, project: Path | None) -> tuple[str, str, str]:
     """The packages of the nodes' image, those of its servers, and its Dockerfile."""
-    needed = [*extras(plan), *(["tracing"] if setup.is_traced else []), *(["parquet"] if ledger_archive(serve) else [])]
+    needed = [*extras(plan), *setup.extras]
+    needed += [*(["tracing"] if setup.is_traced else []), *(["parquet"] if ledger_archive(serve) else [])]
     copied = [PROGRAM, *([PROJECT] if code_uri(serve) == PROJECT_URI else []), *gate_files(plan)]
     copied += [WHEEL, REPORT_SETTINGS] if setup.report_settings else [WHEEL]
     copied += [HUB_MODELS] if _downloads_weights(plan, setup) else []
@@ -328,7 +330,8 @@ def _image_use(plan: AnyPlan, setup: ClusterSetup) -> Iterator[str]:
 
 def code_uri(serve: dict[str, Any]) -> str:
     """The place from which a `serve.yaml` takes code and weights; empty where every node has them on its import path."""
-    return next((str(a["runtime_env"]["working_dir"]) for a in serve.get("applications", ()) if "runtime_env" in a), "")
+    uri = next((str(a["runtime_env"]["working_dir"]) for a in serve.get("applications", ()) if "runtime_env" in a), "")
+    return PROJECT_URI if is_in_project_folder(uri) else uri
 
 
 def first_line(plan: AnyPlan, what: str) -> str:
@@ -361,7 +364,7 @@ def _bill(plan: AnyPlan, setup: ClusterSetup) -> Iterator[str]:
 
 def _ceiling_usd_per_hour(plan: AnyPlan, setup: ClusterSetup) -> float:
     """Return the highest rent that the service asks for, including additional routers."""
-    if not isinstance(plan, Plan) or setup.scaling is None:
+    if not isinstance(plan, Plan) or setup.scaling is None or plan.tenancy is not None:
         return math.inf
 
     routers = node_groups(plan, setup.max_routers)[0]

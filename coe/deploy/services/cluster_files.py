@@ -20,7 +20,7 @@ from coe.project.folder import ProjectFolder, announce
 from coe.project.server_speeds import command_of
 from coe.serving.cluster import capabilities
 from coe.serving.cluster.hub_token import needed_token
-from coe.serving.cluster.node_groups import TOKENS_THERE
+from coe.serving.cluster.node_groups import TOKENS_THERE, ClusterSetup
 from coe.serving.cluster.package import USE_BUCKET, add_files, is_too_large, publish, stage
 from coe.types import BearerTokens, Offer, Plan
 from coe.types.servers import ServedModel, ServerPlan
@@ -63,31 +63,48 @@ def write_files(
     Raises `InvalidInput` for a folder with files of others that would be overwritten.
     """
     settings = project.file.service
-    tokens = settings.access.tokens
-    beside = None if tokens is None or Path(tokens).expanduser().is_absolute() else project.folder / tokens
-    contents = travelling(project, named, folder.resolve(), tokens or "")
-    check_uploads(project, contents.travelling, named, partial(announce, project))
-
-    staged = stage(project.folder, project.cache.path(STAGED), contents, most_bytes=None)
-    add_files(staged, samples.texts, is_private=samples.are_private)
+    staged = project.cache.path(STAGED)
+    notes = stage_project(project, named, samples, folder, staged)
     if settings.code is None and (not isinstance(plan, Plan) or is_too_large(staged)):
         value = "none, so the nodes would read the project from their image"
         capabilities.NODE_FOLDERS.require("coe.yaml: service.code", value, USE_BUCKET)
 
     code = PROJECT_URI if settings.code is None else publish(staged, settings.code)
+    beside = tokens_beside(project)
     content = config(code, TOKENS_THERE if beside else None)
+
+    setup = dataclasses.replace(cluster_setup(project, plan), report_settings=report_settings, trial=trial)
+    clients = None if beside is None else files.read(beside, BearerTokens)
+    return (*notes, *write_folder(plan, content, folder, setup, staged, clients))
+
+
+def tokens_beside(project: ProjectFolder) -> Path | None:
+    """Return the project's tokens file if it is copied beside the cluster files."""
+    tokens = project.file.service.access.tokens
+    return None if tokens is None or Path(tokens).expanduser().is_absolute() else project.folder / tokens
+
+
+def stage_project(project: ProjectFolder, named: list[Any], samples: Samples, folder: Path, staged: Path) -> list[str]:
+    """Fill `staged` with the files that the nodes get, and return notes on them. See `write_files` for the rest."""
+    contents = travelling(project, named, folder.resolve(), project.file.service.access.tokens or "")
+    check_uploads(project, contents.travelling, named, partial(announce, project))
+
+    stage(project.folder, staged, contents, most_bytes=None)
+    add_files(staged, samples.texts, is_private=samples.are_private)
+    return list(contents.notes())
+
+
+def cluster_setup(project: ProjectFolder, plan: Plan | ServerPlan) -> ClusterSetup:
+    """Return the versions, images and places of a project's cluster."""
+    settings = project.file.service
     setup = setup_here(
         machine_image=settings.machine_image, is_traced=settings.tracing is not None, redis=settings.redis
     )
-    setup = dataclasses.replace(
+    return dataclasses.replace(
         setup,
         tags=settings.billing.tags,
         built_image=settings.image,
-        report_settings=report_settings,
-        trial=trial,
         kubernetes=settings.kubernetes,
         needs_lasting_state="ledger_volume" not in settings.kubernetes.model_fields_set,
         hub_token=needed_token(_downloaded_models(project, plan), project.folder),
     )
-    clients = None if beside is None else files.read(beside, BearerTokens)
-    return (*contents.notes(), *write_folder(plan, content, folder, setup, staged, clients))

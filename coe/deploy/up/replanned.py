@@ -6,6 +6,7 @@ from contextlib import suppress
 from dataclasses import replace
 
 from coe.cost.money import SAME, dollars, monthly
+from coe.deploy.fleets.tenancy import as_deployed
 from coe.deploy.services.deployable import Deployable, deployable, missing_data, with_results
 from coe.deploy.services.deployment_record import RECORD_FILE
 from coe.deploy.services.project import ClassifierProject
@@ -24,8 +25,8 @@ from coe.types.observations import Observations
 
 
 def plan_to_deploy(project: ClassifierProject, entrance: Entrance, record: SharedRecord, notify: Notify) -> Deployable:
-    """Return the project's own plan, with the measurements of its service on the connected cluster."""
-    source = _measured_plan(project, entrance, record, notify)
+    """Return the project's plan or its part of a running fleet's, with the measurements of its service."""
+    source = _measured_plan(as_deployed(project, is_local=entrance.is_local), entrance, record, notify)
     name = service_name(project)
     return source if source.plan.name == name else replace(source, record=source.record.renamed(name))
 

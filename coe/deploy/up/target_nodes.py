@@ -93,7 +93,7 @@ def match_cluster(source: Deployable, notify: Notify = lambda _: None) -> Matchi
     listed = _types_in_cluster(source, nodes)
     matching = match_connected(plan, nodes, listed, scaling)
 
-    results = source.results
+    results = source.results if plan.tenancy is None else None  # a fleet's projects are only placed together
     if results and not is_cluster(source.file) and (declared := _pods_to_plan_for(matching, listed)):
         try:
             plan = plan_on_pods(results.stages.plans, plan, declared)

@@ -25,6 +25,8 @@ from coe.serving.model_loading import device_of, loaded_on
 from coe.types import Fleet, Offer, Placement, Plan
 
 ESTIMATED = "All models run on this machine; costs are estimates for the planned instance types."
+TENANT_CPUS = 1 / 32
+"""The CPUs that the models of a fleet's project reserve here, and likewise its router, so that all projects fit."""
 
 
 def plan_for_new_nodes(source: Deployable, notify: Notify) -> Plan:
@@ -145,19 +147,21 @@ def _gpu_errors(source: Deployable, plan: Plan) -> dict[str, Unavailable]:
 
 
 def _within_free_cpus(plan: Plan, node: Node) -> Plan:
-    """Shrink the models' common reservation of one CPU to what other applications leave."""
-    if node.free_cpus >= 1:
+    """Shrink the models' common reservation of one CPU to what other applications leave, or a fleet's will need."""
+    cpus = node.free_cpus
+    if plan.tenancy is not None:
+        cpus = min(cpus, TENANT_CPUS)
+        plan = plan.model_copy(update={"router": plan.router.model_copy(update={"vcpus": TENANT_CPUS})})
+    if cpus >= 1:
         return plan
 
     on_cpus = [p for p in plan.placements if p.api is None and not plan.offer(p.node_type).accelerators_per_node]
-    if on_cpus and node.free_cpus * RAY_UNITS < len(on_cpus):
+    if on_cpus and cpus * RAY_UNITS < len(on_cpus):
         raise Unavailable(
             f"the Ray node on this machine has no free CPU for the models: it declares {node.cpus}, and other "
             f"applications reserve {node.reserved_cpus:g}. Restart Ray with `--num-cpus {int(node.reserved_cpus) + 2}`."
         )
-    placements = [
-        p.model_copy(update={"share": p.share * node.free_cpus}) if p in on_cpus else p for p in plan.placements
-    ]
+    placements = [p.model_copy(update={"share": p.share * cpus}) if p in on_cpus else p for p in plan.placements]
     return plan.model_copy(update={"placements": tuple(placements)})
 
 

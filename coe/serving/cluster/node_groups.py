@@ -40,6 +40,7 @@ class ClusterSetup:
     uses_hub: True if models come from the Hugging Face Hub.
     hub_token: the token that `ray up` brings to the nodes; None if no model needs one.
     trial: an instance type of which Ray's autoscaler may rent one more node, to measure it.
+    extras: further extras of `coe` that the nodes need.
     """
 
     ray_version: str
@@ -59,6 +60,7 @@ class ClusterSetup:
     uses_hub: bool = False
     hub_token: HubToken | None = None
     trial: Offer | None = None
+    extras: tuple[str, ...] = ()
 
     @property
     def cpu_image(self) -> str:
@@ -127,7 +129,7 @@ def node_groups(plan: AnyPlan, max_routers: int = 1, scaling: Scaling | None = N
     if isinstance(plan, Plan) and (problems := list(_unfit(plan))):
         raise InvalidInput(problems)
     head = plan.router.node_type if isinstance(plan, Plan) else plan.nodes[0].node_type
-    bounds = node_bounds(plan, scaling) if isinstance(plan, Plan) else {}
+    bounds = _bounds(plan, scaling) if isinstance(plan, Plan) else {}
 
     extra_routers = 0
     if isinstance(plan, Plan) and not router_shares_gpu_node(plan):
@@ -156,6 +158,12 @@ def node_groups(plan: AnyPlan, max_routers: int = 1, scaling: Scaling | None = N
             groups.append(NodeGroup(offer, minimum, is_head, more=max(0, maximum - minimum)))
 
     return tuple(sorted(groups, key=lambda group: not group.is_head))
+
+
+def _bounds(plan: Plan, scaling: Scaling | None) -> dict[str, Bounds]:
+    if plan.tenancy is None:
+        return node_bounds(plan, scaling)
+    return {nodes.offer.node_type: Bounds(nodes.min_count, nodes.max_count) for nodes in plan.tenancy.nodes}
 
 
 def cluster_groups(plan: AnyPlan, setup: ClusterSetup) -> tuple[NodeGroup, ...]:
