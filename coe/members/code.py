@@ -133,6 +133,10 @@ def fingerprint(member: Member, base_dir: Path) -> str:
     import. The predictions that a table member replays count as its weights. Other files that a function reads are left out,
     unless the member names them as its weights.
     """
+    return _digest(member, source_files(member, base_dir))
+
+
+def _digest(member: Member, paths: list[Path]) -> str:
     threshold = [] if member.threshold is None else [member.threshold]
     keys = ("precision", "engine", "score", "image", "preprocess", "logged")
     variant = [{key: value} for key in keys if (value := getattr(member, key))]
@@ -144,7 +148,6 @@ def fingerprint(member: Member, base_dir: Path) -> str:
     facts = json.dumps(
         [member.runner, member.model, member.options, *threshold, *columns, *variant], sort_keys=True, default=str
     )
-    paths = source_files(member, base_dir)
     try:
         states = [path.stat() for path in paths]
         key = facts, *((str(path), s.st_ino, s.st_size, s.st_mtime_ns) for path, s in zip(paths, states, strict=True))
@@ -170,9 +173,18 @@ SETTLED_S = 2.0
 """Age from which a file's time identifies its content: a newer file may be written again within the resolution of the clock."""
 
 
+def _is_certified_version(member: Member, base_dir: Path) -> bool:
+    """Return whether a model has its `sha256`, which in a stored plan may cover only its `files_by_name`."""
+    if fingerprint(member, base_dir) == member.sha256:
+        return True
+
+    by_name = ModelParts(member, base_dir).files_by_name
+    return _digest(member, by_name + _code_files(member, base_dir)) == member.sha256
+
+
 def check_unchanged(member: Member, base_dir: Path) -> None:
     """Raise `Stale` where code or weights are not those of the member's `sha256`, which plans take from the certified model."""
-    if member.sha256 is None or fingerprint(member, base_dir) == member.sha256:
+    if member.sha256 is None or _is_certified_version(member, base_dir):
         return
     is_copy = member.weights is not None and is_uri(member.weights) and forget(member.weights)
     if is_copy and fingerprint(member, base_dir) == member.sha256:  # this node had an older copy
@@ -185,13 +197,14 @@ def check_unchanged(member: Member, base_dir: Path) -> None:
 
 def source_files(member: Member, base_dir: Path) -> list[Path]:
     """Return the files whose content is part of a member's fingerprint: its `ModelParts.files`, and then its code."""
-    make_importable(base_dir)
-    parts = ModelParts(member, base_dir)
-    files = parts.files
+    return ModelParts(member, base_dir).files + _code_files(member, base_dir)
 
-    specs = [_spec(module, member) for module in parts.modules]
+
+def _code_files(member: Member, base_dir: Path) -> list[Path]:
+    make_importable(base_dir)
+    specs = [_spec(module, member) for module in ModelParts(member, base_dir).modules]
     sources = [Path(spec.origin) for spec in specs if spec.has_location and spec.origin]
-    return files + with_imports(sources, base_dir.resolve())
+    return with_imports(sources, base_dir.resolve())
 
 
 def _spec(module: str, member: Member) -> ModuleSpec:

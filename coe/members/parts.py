@@ -10,7 +10,7 @@ import ast
 import mmap
 import os
 import re
-from collections.abc import Iterator
+from collections.abc import Iterable, Iterator
 from contextlib import suppress
 from dataclasses import dataclass
 from functools import lru_cache
@@ -25,7 +25,7 @@ from coe.types import Member, Pool
 
 EXTERNAL_DATA_ENDINGS = (".data", "_data")
 """What exporters append to the name of an ONNX graph for the file with its weights."""
-_EXTERNAL_LOCATION = re.compile(rb"\x0a\x08location\x12([\x01-\x7f])")
+_EXTERNAL_LOCATION = re.compile(rb"\x0a\x08location\x12([\x80-\xff]?[\x01-\x7f])")
 """The start of a tensor's `location` entry in an ONNX graph, up to the length of the file's name."""
 
 
@@ -46,13 +46,17 @@ class ModelParts:
     @property
     def weights(self) -> list[Path]:
         """The files that `weight_names` stand for."""
-        return [path for name in weight_names(self.member) for path in self._files_at(name)]
+        return self._with_external_data(self._files_at(weight_names(self.member)))
 
     @property
     def files(self) -> list[Path]:
         """The files other than code that decide its answers."""
-        inputs = [path for name in self._input_names for path in self._files_at(name)]
-        return [*self.weights, *self._companions(), *inputs]
+        return self._with_external_data(self.files_by_name)
+
+    @property
+    def files_by_name(self) -> list[Path]:
+        """The `files` that can be found without reading an ONNX graph."""
+        return [*self._files_at(weight_names(self.member)), *self._companions(), *self._files_at(self._input_names)]
 
     @property
     def modules(self) -> list[str]:
@@ -75,19 +79,27 @@ class ModelParts:
     def files_in_folder(self) -> set[Path]:
         """Return the relative paths of the files and code that a node needs from the folder. Nothing is downloaded."""
         names = [name for name in (*weight_names(self.member), *self._input_names) if not is_uri(name)]
-        paths = [path for name in names for path in self._files_at(name)]
+        paths = self._files_at(names)
 
         if self.member.weights in names:
             with suppress(CoeError):  # the fingerprint reports a broken model
                 paths += self._companions()
 
-        paths += [data for path in paths if path.suffix == ".onnx" for data in _external_data(path)]
+        paths = self._with_external_data(paths)
 
         folder = self.folder.absolute()
         paths += with_imports([path for name in self.modules for path in module_files(name, folder)], folder)
 
         relative = {Path(os.path.relpath(path, folder)) for path in paths}
         return {path for path in relative if ".." not in path.parts}
+
+    def files_to_upload(self) -> list[str]:
+        """Return the files that a node looks for relative to its copy of the folder, even if they are outside it."""
+        head = self.member.options.get("head") if self.member.traits.loads_hub_model else None
+        names = [*weight_names(self.member), *self._input_names, head]
+
+        paths = self._with_external_data(self._files_at(name for name in names if name and is_relative(name)))
+        return [os.path.relpath(path, self.folder) for path in paths]
 
     @property
     def _input_names(self) -> list[str]:
@@ -106,8 +118,16 @@ class ModelParts:
         places = Source(self.member, self.folder).companions() if self.member.traits.loads_hub_model else []
         return [path for place in places for path in self._files_of(place)]
 
-    def _files_at(self, name: str) -> list[Path]:
-        return self._files_of(resolved(name, self.folder))
+    def _files_at(self, names: Iterable[str]) -> list[Path]:
+        return [path for name in names for path in self._files_of(resolved(name, self.folder))]
+
+    def _with_external_data(self, paths: list[Path]) -> list[Path]:
+        """Return some files, and then any others in which the ONNX graphs among them keep their tensors."""
+        graphs = (
+            paths[:1] if self.member.traits.loads_onnx_graph else [path for path in paths if path.suffix == ".onnx"]
+        )
+        external = {data for graph in graphs for data in _external_data(graph)}
+        return [*paths, *sorted(external.difference(paths))]
 
     def _files_of(self, place: Path) -> list[Path]:
         """Return the visible files of a folder, or a file with the external data beside it."""
@@ -149,20 +169,34 @@ def package_extras(member: Member, pool: Pool) -> set[str]:
     return extras if member.traits.extra is None else {member.traits.extra, *extras}
 
 
+def is_relative(name: str) -> bool:
+    """Return whether a path in `coe.yaml` is relative to the project, unlike a URI or an absolute path."""
+    return not is_uri(name) and not Path(name).expanduser().is_absolute()
+
+
 def _is_hidden(name: str) -> bool:
     return name.startswith(".") or name == "__pycache__"
 
 
-def _external_data(graph: Path) -> set[Path]:
+def _external_data(graph: Path) -> list[Path]:
     """Return the files in which an ONNX graph says that its tensors are. This needs no ONNX library."""
+    try:
+        state = graph.stat()
+        names = _external_names(graph, (state.st_ino, state.st_size, state.st_mtime_ns))
+    except OSError, ValueError:  # a missing or empty graph is reported when it is loaded
+        return []
+    return list(filter(os.path.isfile, (graph.parent / name for name in names)))
+
+
+@lru_cache(maxsize=256)
+def _external_names(graph: Path, _state: tuple[int, int, int]) -> frozenset[str]:
+    """Search one version of a graph, which may be large, and whose fingerprint is needed often."""
     names = set()
-    with (
-        suppress(OSError, ValueError),  # a missing or empty graph is reported when it is loaded
-        graph.open("rb") as file,
-        mmap.mmap(file.fileno(), 0, access=mmap.ACCESS_READ) as content,
-    ):
-        names = {content[entry.end() : entry.end() + entry[1][0]] for entry in _EXTERNAL_LOCATION.finditer(content)}
-    return {graph.parent / name.decode(errors="replace") for name in names}
+    with graph.open("rb") as file, mmap.mmap(file.fileno(), 0, access=mmap.ACCESS_READ) as content:
+        for entry in _EXTERNAL_LOCATION.finditer(content):
+            length = sum((byte & 0x7F) << 7 * place for place, byte in enumerate(entry[1]))
+            names.add(os.fsdecode(content[entry.end() : entry.end() + length]))
+    return frozenset(names)
 
 
 # --- Source files -----------------------------------------------------------------------------------------------------

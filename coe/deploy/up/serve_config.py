@@ -3,6 +3,7 @@
 from __future__ import annotations
 
 from collections.abc import Iterator, Mapping
+from itertools import chain
 from pathlib import Path
 from typing import TYPE_CHECKING, Any
 from urllib.parse import urlsplit
@@ -18,7 +19,7 @@ from coe.errors import InvalidInput, Problem
 from coe.members.checks.self_check import Samples
 from coe.members.hub.quantization import missing_package_warning
 from coe.members.hub.source import Source
-from coe.members.remote import is_uri
+from coe.members.parts import ModelParts, is_relative
 from coe.members.server_entry import server_of
 from coe.members.servers.command import Command
 from coe.project.approval import Approved, approve
@@ -74,9 +75,10 @@ def project_serve_config(
     if tokens is not None:
         access = access.model_copy(update={"tokens": tokens})
 
-    required_files = {f"models.{name}": plan.pool.member(name).weights for name in plan.cascade.members}
-    if is_cluster:
-        required_files["service.access.tokens"] = access.tokens
+    parts = {name: ModelParts(plan.pool.member(name), source.folder) for name in plan.cascade.members}
+    required_files = {f"models.{name}": model.files_to_upload() for name, model in parts.items()}
+    if is_cluster and access.tokens is not None and is_relative(access.tokens):
+        required_files["service.access.tokens"] = [access.tokens]
     _check_files_are_uploaded(source, required_files)
 
     if not is_cluster and access.tokens is not None:
@@ -221,20 +223,15 @@ def _lookalike_offers(source: Deployable, plan: Plan) -> list[Offer]:
     ]
 
 
-def _check_files_are_uploaded(source: Deployable, paths: Mapping[str, str | None]) -> None:
+def _check_files_are_uploaded(source: Deployable, paths: Mapping[str, list[str]]) -> None:
     """Raise `InvalidInput` for files that would not be uploaded with the project. `paths` is keyed as in `coe.yaml`."""
     if (source.file.service.code or "").startswith(IN_IMAGE):
         return
 
-    relative_paths = {
-        key: path
-        for key, path in paths.items()
-        if path and not is_uri(path) and not Path(path).expanduser().is_absolute()
-    }
-    excluded = left_out(source.folder, relative_paths.values(), not_served(source))
-    if excluded:
-        rule = "must be in the project folder, and not hidden or part of the data, to be uploaded to the nodes"
-        remedy = "move it there, or use a symbolic link (ln -s)"
-        raise InvalidInput(
-            Problem(f"{FILE}: {key}", rule, path, remedy) for key, path in relative_paths.items() if path in excluded
-        )
+    excluded = left_out(source.folder, chain(*paths.values()), not_served(source))
+    first_by_key = {key: next((path for path in needed if path in excluded), None) for key, needed in paths.items()}
+
+    rule = "must be in the project folder, and not hidden or part of the data, to be uploaded to the nodes"
+    remedy = "move it there, or use a symbolic link (ln -s)"
+    if problems := [Problem(f"{FILE}: {key}", rule, path, remedy) for key, path in first_by_key.items() if path]:
+        raise InvalidInput(problems)

@@ -2,6 +2,7 @@
 
 from __future__ import annotations
 
+import shutil
 from pathlib import Path
 from typing import Any
 
@@ -9,10 +10,10 @@ import numpy as np
 import pytest
 
 from coe import predict
-from coe.errors import InvalidInput
+from coe.errors import InvalidInput, Stale
 from coe.io.data.dataset import DataSet, read_data
 from coe.members.base import make_runner
-from coe.members.code import fingerprint
+from coe.members.code import check_unchanged, fingerprint
 from coe.types import Member, Pool
 
 pytest.importorskip("onnxruntime", reason="needs pip install '.[onnx]'")
@@ -145,6 +146,23 @@ def test_the_fingerprint_covers_the_graph_and_its_external_data(tmp_path: Path) 
     data.write_bytes(bytes(data.stat().st_size))
     seen.add(fingerprint(member, tmp_path))
     assert len(seen) == 4
+
+
+@pytest.mark.parametrize("name", ["tensors.bin", "t" * 200], ids=["short", "long"])
+def test_the_fingerprint_covers_external_data_of_any_name(tmp_path: Path, name: str) -> None:
+    member = pool().members[0]
+    path = graph(tmp_path / "m.onnx")
+    onnx.save(onnx.load(path), path, save_as_external_data=True, location=name, size_threshold=0)
+    certified = member.model_copy(update={"sha256": fingerprint(member, tmp_path)})
+
+    # Stored plans have the fingerprint of the graph alone.
+    (tmp_path / "alone").mkdir()
+    shutil.copy(path, tmp_path / "alone")
+    check_unchanged(member.model_copy(update={"sha256": fingerprint(member, tmp_path / "alone")}), tmp_path)
+
+    (tmp_path / name).write_bytes(b"other weights")
+    with pytest.raises(Stale, match=name):
+        check_unchanged(certified, tmp_path)
 
 
 @pytest.mark.parametrize("zipmap", [True, False], ids=["maps", "tensors"])
