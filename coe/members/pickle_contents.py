@@ -1,4 +1,4 @@
-"""The texts and tables inside a pickle, a joblib or torch file, or a skops archive. Nothing is imported or run.
+"""The texts, arrays and tables inside a pickle, or a file of joblib, torch, skops or NumPy. Nothing is run.
 
 A pickle is read with a stand-in for every class and function that it names. The stand-ins only record their arguments.
 """
@@ -16,6 +16,9 @@ from dataclasses import dataclass, field
 from pathlib import Path
 from typing import Any, ClassVar, Self
 
+import numpy as np
+from numpy.typing import NDArray
+
 from coe.members import pickles
 from coe.members.captures import MIN_TABLE_ROWS, TABLE_PACKAGES, Capture
 
@@ -29,17 +32,29 @@ _UNKNOWN_TABLE = "a table"
 
 @dataclass
 class PickleContents:
-    """The strings of a file, and its tables of at least `MIN_TABLE_ROWS` rows or of an unknown size."""
+    """The strings of a file, and its tables and numeric arrays that may have at least `MIN_TABLE_ROWS` rows."""
 
     texts: set[str] = field(default_factory=set)
     tables: list[Capture] = field(default_factory=list)
+    arrays: list[NDArray[Any]] = field(default_factory=list)
+
+    def add_array(self, array: NDArray[Any]) -> None:
+        """Add an array of numbers or of texts."""
+        if array.dtype.kind in "US":
+            self.texts.update(
+                cell if isinstance(cell, str) else cell.decode("latin-1") for cell in array.ravel().tolist()
+            )
+        elif array.dtype.kind in "fiub" and array.ndim > 1 and len(array) >= MIN_TABLE_ROWS:
+            self.arrays.append(array)
 
 
 def read_contents(path: Path) -> PickleContents:
     """Return what a file holds. If it cannot be read to its end, its bytes are searched instead."""
     if zipfile.is_zipfile(path):
         with suppress(zipfile.BadZipFile, KeyError, ValueError), zipfile.ZipFile(path) as archive:
-            return _in_skops(json.loads(archive.read("schema.json")))
+            contents = _in_skops(json.loads(archive.read("schema.json")))
+            _add_saved_arrays(contents, path)
+            return contents
 
     content = pickles.plain_bytes(path)
     try:
@@ -48,6 +63,26 @@ def read_contents(path: Path) -> PickleContents:
         has_table = pickles.mentions(content, "DataFrame") and any(name.encode() in content for name in TABLE_PACKAGES)
         tables = [Capture("", _UNKNOWN_TABLE, is_private=True)] if has_table else []
         return PickleContents({content.decode("latin-1")}, tables)
+
+
+def read_arrays(path: Path) -> PickleContents:
+    """Return the arrays and texts of a `.npy` or `.npz` file."""
+    contents = PickleContents()
+    _add_saved_arrays(contents, path)
+    return contents
+
+
+def _add_saved_arrays(contents: PickleContents, path: Path) -> None:
+    """Add NumPy's files, alone or in an archive. One with objects, or a damaged one, is skipped."""
+    if not zipfile.is_zipfile(path):
+        with suppress(ValueError, EOFError, pickle.UnpicklingError):
+            contents.add_array(np.load(path, mmap_mode="r"))
+        return
+
+    with zipfile.ZipFile(path) as archive:
+        for name in filter(lambda name: name.endswith(".npy"), archive.namelist()):
+            with suppress(ValueError, EOFError, zipfile.BadZipFile), archive.open(name) as file:
+                contents.add_array(np.lib.format.read_array(file))
 
 
 # --- skops ------------------------------------------------------------------------------------------------------------
@@ -88,6 +123,12 @@ class _Stream:
         file = io.BytesIO(content)
         self.read, self.readinto, self.readline = file.read, file.readinto, file.readline
         self.seek, self.tell = file.seek, file.tell
+        self._content = memoryview(content)
+
+    def view(self, size_bytes: int) -> memoryview:
+        """Read some bytes without copying them."""
+        start = self.tell()
+        return self._content[start : self.seek(size_bytes, io.SEEK_CUR)]
 
 
 class _StandIn:
@@ -98,6 +139,7 @@ class _StandIn:
     arguments: tuple[Any, ...]
     state: Any
     items: list[Any]
+    inline_bytes: memoryview
 
     def __new__(cls, *arguments: Any, **keywords: Any) -> Self:
         result = super().__new__(cls)
@@ -119,7 +161,7 @@ class _StandIn:
             self._read_inline_array(state)
 
     def _read_inline_array(self, state: dict[str, Any]) -> None:
-        """Pass over an array of joblib: a pickle of its own if it holds objects, or else padding and raw bytes."""
+        """Read an array of joblib: a pickle of its own if it holds objects, or else padding and raw bytes."""
         dtype = state["dtype"]
         code, item_bytes, flags = dtype.arguments[0], dtype.state[5], dtype.state[7]
         if flags & 1:  # NumPy's NPY_ITEM_REFCOUNT
@@ -128,7 +170,9 @@ class _StandIn:
 
         if state.get("numpy_array_alignment_bytes") is not None:
             self.stream.read(self.stream.read(1)[0])
-        self.stream.seek(math.prod(state["shape"]) * (item_bytes if item_bytes >= 0 else int(code[1:])), io.SEEK_CUR)
+        self.inline_bytes = self.stream.view(
+            math.prod(state["shape"]) * (item_bytes if item_bytes >= 0 else int(code[1:]))
+        )
 
 
 class _StandInUnpickler(pickle.Unpickler):
@@ -161,6 +205,8 @@ def _in_pickle(root: Any) -> PickleContents:
             contents.texts.add(value)
         elif isinstance(value, bytes) and len(value) <= MAX_TEXT_BYTES:
             contents.texts.add(value.decode("latin-1"))
+        elif (array := _as_array(value)) is not None:
+            contents.add_array(array)
 
     for name, value in _walk(root, without=_ENCODER_PACKAGES):
         if isinstance(value, _StandIn) and _builds_table(value.module, type(value).__name__):
@@ -194,6 +240,29 @@ def _walk(root: Any, without: tuple[str, ...] = ()) -> Iterator[tuple[str, Any]]
             # Only attributes name a value, since the keys of other dicts may be cells.
             if isinstance(value.state, dict):
                 waiting += [(str(attribute), item) for attribute, item in value.state.items()]
+
+
+def _as_array(value: Any) -> NDArray[Any] | None:
+    """Return the array that NumPy or joblib would build from a stand-in, unless it holds objects."""
+    with suppress(LookupError, AttributeError, TypeError, ValueError):
+        match type(value).__name__:
+            case "_reconstruct":
+                _, shape, dtype, is_fortran, content = value.state
+            case "_frombuffer":
+                content, dtype, shape, order = value.arguments[:4]
+                is_fortran = order == "F"
+            case "NumpyArrayWrapper":
+                content = value.inline_bytes
+                shape, dtype, is_fortran = value.state["shape"], value.state["dtype"], value.state["order"] == "F"
+            case _:
+                return None
+
+        if isinstance(content, _StandIn):  # the protocols up to 2 write bytes as `encode(text, "latin1")`
+            content = content.arguments[0].encode("latin-1")
+
+        items = np.frombuffer(content, dtype.state[1] + dtype.arguments[0])
+        return items.reshape(shape, order="F" if is_fortran else "C")
+    return None
 
 
 def _builds_table(module: str, name: str) -> bool:

@@ -2,7 +2,6 @@
 
 from __future__ import annotations
 
-import codecs
 import os
 import re
 import warnings
@@ -15,20 +14,22 @@ from coe.io.web.api_keys import holds_key
 from coe.members import pickles
 from coe.members.captures import Capture, secret_values
 from coe.members.code_pickles import stored_captures
-from coe.members.pickle_contents import read_contents
+from coe.members.file_texts import texts_in_file
+from coe.members.pickle_contents import PickleContents, read_arrays, read_contents
 from coe.members.students.retained_rows import retained_rows
 from coe.project.file import FILE
 from coe.project.folder import Notify
 from coe.project.model_files import ModelFiles
-from coe.serving.cluster.contents import has_secret_name, texts_in
+from coe.project.withheld_cells import WithheldCells
+from coe.serving.cluster.contents import has_secret_name, is_vocabulary, texts_in
 from coe.serving.cluster.ignore_file import IGNORE, IgnoreFile
 
 MAX_SHOWN = 5
 REMEDY = "compute what the code needs beforehand, such as a mean, read secrets when it runs, and save the project again"
 PICKLE_REMEDY = f"save it again without that value, or list it in {IGNORE} if no model reads it"
 KEY_REMEDY = "remove it, and read it from an environment variable on the nodes"
-MAX_SEARCHED_BYTES = 32 * 2**20
-"""Only weights are larger, and their settings come first."""
+CELLS_REMEDY = "fit the model without those values"
+MIN_KEY_LENGTH = 12
 
 _SECRET_VALUE = re.compile(r"(?=.*\d)\w[\w+/=-]{19,}|\w+://\S+:\S+@\S+")
 """A variable's value that would not be in a file by chance, unlike a path or a password such as `postgres`."""
@@ -111,11 +112,16 @@ class _Search:
         values = {variable: value.strip() for variable, value in secret_values().items()}
         self._secrets = {variable: value for variable, value in values.items() if _SECRET_VALUE.fullmatch(value)}
 
+        # No model has learned from live queries but students, and those store digests.
+        self._data = data = project.list_data()
+        is_ignored = data.withheld_reason and not data.is_live_sample
+        self._cells = WithheldCells(data.rows) if is_ignored and data.rows is not None else None
+
     def in_file(self, path: Path) -> Iterator[_Finding]:
         file, where = self._project.folder / path, path.as_posix()
 
         if (retained := retained_rows(self._project.folder, path)) is not None:
-            if reason := self._project.list_data().withheld_reason:
+            if reason := self._data.withheld_reason:
                 capture = Capture("", f"{retained.description}, although {reason}", is_private=True)
                 yield _Finding(where, path, [capture], retained.remedy)
         elif self._is_stray_secret(path):
@@ -123,18 +129,34 @@ class _Search:
             yield _Finding(where, path, [capture], "move it out of the model's folder")
 
         if _is_model_file(path):
-            yield from self._in_model_file(path)
+            contents = read_contents(file)
+            yield from self._in_model_file(path, contents)
         else:
-            yield _Finding(where, path, self._keys_in(_start_of(file)), KEY_REMEDY)
+            contents = None
+            keys = (key for text in texts_in_file(file, MIN_KEY_LENGTH) for key in self._keys_in(text))
+            yield _Finding(where, path, list(dict.fromkeys(keys)), KEY_REMEDY)
+
+        if retained is None:
+            yield _Finding(where, path, self._cells_in(file, contents), CELLS_REMEDY)
 
     def in_entries(self) -> Iterator[_Finding]:
         """Search the entries of `coe.yaml`, which reach the nodes with the plan."""
         for name, entry in self._project.file.models.items():
             yield _Finding(f"{FILE}: models.{name}", Path(FILE), self._keys_in(str(entry)), KEY_REMEDY)
 
-    def _in_model_file(self, path: Path) -> Iterator[_Finding]:
+    def _cells_in(self, file: Path, contents: PickleContents | None) -> list[Capture]:
+        """Return the values of withheld rows in a file, whose `contents` are known if it is a pickle."""
+        if self._cells is None or is_vocabulary(file):
+            return []
+
+        if file.suffix.lower() in (".npy", ".npz"):
+            contents = read_arrays(file)
+
+        found = self._cells.in_file(file) if contents is None else self._cells.in_contents(contents)
+        return [Capture("", f"{values}, although {self._data.withheld_reason}", is_private=True) for values in found]
+
+    def _in_model_file(self, path: Path, contents: PickleContents) -> Iterator[_Finding]:
         file, where = self._project.folder / path, path.as_posix()
-        contents = read_contents(file)
         keys = self._keys_in("\n".join(contents.texts))
 
         content = pickles.plain_bytes(file)
@@ -157,15 +179,6 @@ class _Search:
         if not descriptions and (holds_key(text) or _ASSIGNED_KEY.search(text)):
             descriptions = ["a key"]
         return [Capture("", description, is_private=True) for description in descriptions]
-
-
-def _start_of(path: Path) -> str:
-    """Return the start of a file as text."""
-    with path.open("rb") as file:
-        content = file.read(MAX_SEARCHED_BYTES)
-
-    is_wide = content.startswith((codecs.BOM_UTF16_LE, codecs.BOM_UTF16_BE))
-    return content.decode("utf-16" if is_wide else "latin-1", errors="replace")
 
 
 def _is_model_file(path: PurePath) -> bool:

@@ -50,7 +50,7 @@ def test_only_the_right_password_opens_it(
             monkeypatch.setenv("REDIS_PASSWORD", wrong)
             with pytest.raises(Unavailable, match=address):
                 store_of(tmp_path / "a", form.format(address)).read("a")
-        monkeypatch.setenv("REDIS_PASSWORD", PASSWORD)
+        monkeypatch.setenv("REDIS_PASSWORD", f"{PASSWORD}\n")  # as in a secret that was made from a file
         assert store_of(tmp_path / "a", form.format(address)).replace("a", None, "text")
 
 

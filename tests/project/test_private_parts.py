@@ -13,10 +13,12 @@ import skops.io
 import yaml
 from sklearn.ensemble import RandomForestClassifier
 from sklearn.linear_model import LogisticRegression
+from sklearn.preprocessing import StandardScaler
 
 import coe
 from coe.members.base import RUNNERS, make_runner
 from coe.members.code import fingerprint, source_files
+from coe.members.file_texts import CHUNK_BYTES
 from coe.members.hub.source import Source
 from coe.members.shorthand import member_from
 from coe.members.students import mlp, new_trees, word_overlap
@@ -128,6 +130,17 @@ def test_a_secret_in_a_models_settings_leaves_only_on_request(tmp_path, monkeypa
     assert (upload(tmp_path, member) / name).is_file()
 
 
+def test_a_key_is_found_anywhere_in_a_large_file(tmp_path, upload):
+    with (tmp_path / "m.bin").open("wb") as file:
+        file.seek(3 * CHUNK_BYTES - 10)
+        file.write(b"\x12A" + KEY.encode() + bytes(100))  # as in ONNX's metadata, and across two chunks
+    entry = {"runner": "callable", "model": "json:loads", "weights": "m.bin"}
+    write_project(tmp_path, entry)
+
+    with pytest.raises(coe.InvalidInput, match=r"m\.bin: holds a key,"):
+        upload(tmp_path, Member(name="m", **entry))
+
+
 def test_words_about_secrets_are_no_secrets(tmp_path, monkeypatch, upload):
     monkeypatch.setenv("DB_PASSWORD", "postgres")
     monkeypatch.setenv("TOKEN_URL", "https://auth.example.com/oauth2/token")
@@ -182,6 +195,25 @@ def test_an_estimator_with_a_key_or_a_table_leaves_only_on_request(tmp_path, nam
         (folder / ".coeignore").write_text(f"!{name}")
         run(folder, "plan", "--write", tmp_path / "cluster")
     assert marked_files(tmp_path / "cluster") == {f"project/{name}": {STORED}}
+
+
+def test_every_file_of_a_model_must_be_one_that_is_uploaded(tmp_path):
+    folder = tmp_path / "shop"
+    folder.mkdir()
+    rows = pd.DataFrame({"a": np.arange(ROWS) / ROWS + ANSWERS, "label": ANSWERS})
+    rows.to_csv(folder / "rows.csv", index=False)
+    scaler = StandardScaler().fit(rows[["a"]])
+    skops.io.dump(scaler, folder / "scaler.skops")
+    skops.io.dump(LogisticRegression().fit(scaler.transform(rows[["a"]]), ANSWERS), folder / ".linear.skops")
+    (folder / "coe.yaml").write_text(
+        "models: {large: {sklearn: scaler.skops, then: [.linear.skops]}}\ndata: rows.csv\ncascade: [large]\n"
+        "machines: [aws/c7i.large]\npromise: {p99: 2 s, load: 5/s}\n"
+    )
+
+    with fixed_measurements():
+        refusal = attempt(folder, "plan", "--write", tmp_path / "cluster")
+
+    assert "to be uploaded to the nodes, got .linear.skops" in " ".join(refusal.error.split())
 
 
 # --- Students ---------------------------------------------------------------------------------------------------------

@@ -92,7 +92,7 @@ class RedisStore:
 
         self.address, self._copies = address, copies
         self._project_names = project_names
-        self._password = os.environ.get("REDIS_PASSWORD") or None
+        self._password = os.environ.get("REDIS_PASSWORD", "").strip() or None
         self._errors = (redis.RedisError, OSError, ValueError)
         self._client = redis.Redis.from_url(
             address if "://" in address else f"redis://{address}",

@@ -22,8 +22,8 @@ _KEY_FORMS = (
     r"-----BEGIN [A-Z0-9 ]*PRIVATE KEY-----(?:\s|\\n)+[\w+/]{16}",
 )
 _KEY = re.compile("|".join(_KEY_FORMS), re.ASCII)
-_KEY_START = re.compile(r"(?<![A-Za-z0-9])|(?<=\x8c.)")
-"""The start of a word, or of a pickled string after its length."""
+_KEY_START = re.compile(r"(?<![A-Za-z0-9])|(?<=[\x8c\x12].)")
+"""The start of a word, or of a string after its length in a pickle or in ONNX metadata."""
 
 
 def holds_key(text: str) -> bool:

@@ -156,7 +156,7 @@ def _unused_weights(folder: Path, there: Collection[Path], needed: set[Path], mo
     modules = [path for path in needed if path.suffix == ".py"]
     literals = {text for path in modules for text in _literals(folder / path)}
     readable = set(there) - weights if modules else needed
-    settings = [path for path in readable if path.suffix in _SETTINGS and not _VOCABULARY.match(path.name)]
+    settings = [path for path in readable if path.suffix in _SETTINGS and not is_vocabulary(path)]
     named = {_relative(word) for path in settings for word in _WORDS.findall(_text(folder / path))} - {Path()}
     return {path for path in weights if named.isdisjoint((path, *path.parents)) and not is_spoken_of(path, literals)}
 
@@ -277,6 +277,11 @@ def is_spoken_of(path: Path, texts: Collection[str]) -> bool:
         if name in path.parts or ("." in name and fnmatch(path.name, f"*{name}")):
             return True
     return False
+
+
+def is_vocabulary(path: Path) -> bool:
+    """Return whether a file is named like a tokenizer's, so that it may hold any word."""
+    return _VOCABULARY.match(path.name) is not None
 
 
 def has_secret_name(path: Path) -> bool:
