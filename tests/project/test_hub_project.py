@@ -3,6 +3,7 @@
 from __future__ import annotations
 
 import csv
+import shutil
 from pathlib import Path
 from typing import Any
 
@@ -17,7 +18,8 @@ from coe.cost import machines
 from coe.cost.estimate import CoreTimes, estimated, speed_of
 from coe.deploy.services.deployable import deployable
 from coe.deploy.up.check_samples import sample_files
-from coe.errors import InvalidInput, Unavailable
+from coe.errors import InvalidInput, Problem, Unavailable
+from coe.members.base import Checked
 from coe.members.hub.tokenizing import TextEncoder
 from coe.members.profiling.estimate import core_times
 from coe.project.proposal import proposal
@@ -94,6 +96,26 @@ def test_a_comparison_with_the_pipeline_outlasts_an_upgrade(tmp_path: Path, monk
 
     assert "m matches its pipeline" in before[0]
     assert hub_models.pipeline_comparisons(opened, pool) == before
+
+
+def test_predict_and_cached_outputs_meet_the_comparison_with_the_pipeline(
+    tmp_path: Path, monkeypatch: pytest.MonkeyPatch
+) -> None:
+    def differs(*_: Any) -> str:
+        raise InvalidInput(Problem("m", "must match its pipeline"))
+
+    labelled(tmp_path)
+    opened = project(tmp_path, "m: m")
+    opened.predictions()
+    monkeypatch.setattr(Checked, "compare", differs)
+
+    project(tmp_path, "m: m").predictions()  # it is not compared twice
+    with pytest.raises(InvalidInput, match="must match its pipeline"):
+        coe.predict(opened.pool, tmp_path, opened.data)
+
+    shutil.rmtree(tmp_path / ".coe/compared")
+    with pytest.raises(InvalidInput, match="must match its pipeline"):
+        project(tmp_path, "m: m").predictions()
 
 
 @pytest.mark.parametrize("labels", [("LABEL_0", "LABEL_1", "LABEL_2"), NAMES], ids=["numbers", "names"])
@@ -193,7 +215,7 @@ def test_init_leaves_the_precision_open_and_proposes_pipelined_tokenization(tmp_
     assert (proposed.file.reference, proposed.file.trains_students) == ("m", True)
 
 
-def test_only_pipelined_models_may_share_a_replica_and_their_predictions_stay(tmp_path: Path, monkeypatch) -> None:
+def test_only_pipelined_models_share_their_tokenization_and_their_predictions_stay(tmp_path: Path, monkeypatch) -> None:
     labelled(tmp_path)
     file = (
         "models: {first: m, second: m, large: m}\ndata: data.csv\nmachines: [aws/g4dn.xlarge]\n"
@@ -204,11 +226,11 @@ def test_only_pipelined_models_may_share_a_replica_and_their_predictions_stay(tm
     (tmp_path / "coe.yaml").write_text(file)
     with monkeypatch.context() as patch:
         patch.setattr("coe.project.stages.inputs._with_pipelined_tokenization", lambda member: member)
-        with pytest.raises(InvalidInput, match="a preprocessing step in common"):
-            Project(tmp_path).plan()
+        assert list(Project(tmp_path).plan().placements[0].cost_shares()) == ["first", "second"]
 
     told: list[str] = []
     plan = Project(tmp_path, lambda step, *_: told.append(step)).plan()
 
     assert [placement.members for placement in plan.placements] == [("first", "second"), ("large",)]
+    assert "preprocessing/first+second" in plan.placements[0].cost_shares()
     assert "running the models" not in told

@@ -16,6 +16,7 @@ import pytest
 
 import coe
 from coe.cascade.rounds import OWN_ROWS_S
+from coe.deploy.retraining.incumbent import Incumbent
 from coe.errors import InvalidInput
 from coe.ledger import LedgerReader
 from coe.ledger.input_sample import InputSampler
@@ -83,6 +84,21 @@ def test_a_round_trains_on_the_history_and_certifies_on_later_queries(first_roun
     assert coe.read(folder / "coe-students/ngrams/student.json").rows == len(stored.training)
     assert stored.held_out.chances == pytest.approx(0.5, abs=0.06)
     assert (project.data.y == reference_scores(folder, project.data.x[:, 0]).argmax(axis=1)).all()
+
+
+def test_a_round_checks_the_reference_model_although_no_earlier_plan_is_valid(
+    tmp_path: Path, monkeypatch: pytest.MonkeyPatch
+) -> None:
+    write_project(tmp_path, ledger=SMALL)
+    serve(tmp_path, texts(500, seed=1), age_s=9000)
+    settings = (tmp_path / "coe.yaml").read_text()
+
+    monkeypatch.setattr(Incumbent, "valid_plan", lambda _: None)  # as after a drift alert
+    code = (tmp_path / "word_model.py").read_text()
+    (tmp_path / "word_model.py").write_text(code.replace("(weights) + 0.5", "(weights) - np.mean(weights)"))
+
+    assert "must answer a row alike" in " ".join(attempt(tmp_path, "sample", "--recertify").stderr.split())
+    assert (tmp_path / "coe.yaml").read_text() == settings
 
 
 def test_no_answer_is_paid_for_twice(first_round: tuple[Path, Service, str]) -> None:

@@ -46,6 +46,7 @@ class Evidence:
         reference: The model whose answers stand in for missing labels.
         order_key: None if the pool's order of classes is the caller's own.
         records: The results of earlier tests.
+        is_compared_on_load: Whether each process that loads a model from the Hub compares it with its pipeline.
     """
 
     pool: Pool
@@ -56,6 +57,7 @@ class Evidence:
     reference: str | None = None
     order_key: OrderKey | None = None
     records: Records = field(default_factory=Records)
+    is_compared_on_load: bool = False
 
     @cached_property
     def positions(self) -> IntArray:
@@ -71,10 +73,13 @@ class Evidence:
         """Return a model's answer for each row of `table`."""
         return self.table.answers[:, self.table.members.index(model)]
 
+    def answered_positions(self, member: Member) -> IntArray:
+        """Return the positions in `rows` on which a model has not failed."""
+        return self.positions[self.answers(member.name) != MISSING_VOTE]
+
     def answered_rows(self, member: Member, count: int) -> Batch:
         """Return the first inputs on which a model has not failed."""
-        answered = self.positions[self.answers(member.name) != MISSING_VOTE]
-        x: Batch = self.rows.x[answered[:count]]
+        x: Batch = self.rows.x[self.answered_positions(member)[:count]]
         return x
 
     def reading(self, member: Member) -> Reading:

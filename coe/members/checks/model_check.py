@@ -16,7 +16,7 @@ import numpy as np
 
 from coe.errors import gathered, model_location
 from coe.members.base import make_runner
-from coe.members.checks import batch_effects, library_answers
+from coe.members.checks import batch_effects, library_answers, preflight
 from coe.members.checks.class_agreement import check_class_order
 from coe.members.checks.columns import load_for_rows
 from coe.members.checks.evidence import MIN_LABELS, Evidence
@@ -67,14 +67,17 @@ def check_models(evidence: Evidence) -> CheckedModels:
 
     Raises:
         InvalidInput: A model gets other columns than in training, or depends on its batch. The order of its outputs
-            is wrong or unknown. Or it differs from its library's own `predict`, or from the replies that it generates.
+            is wrong or unknown. Or it differs from its library's `predict` or pipeline, or from its own replies.
     """
     pool = evidence.pool
     runnable = [member for member in pool.members if member.traits.is_local and not member.logged]
 
-    # A model from the Hub is compared with its pipeline when it is loaded, and that runs each row alone.
-    batched = [member for member in runnable if not member.traits.loads_hub_model]
-    notes = _run_test(evidence, "batches", batched, partial(_test_batches, evidence))
+    # A pipeline runs each row alone, so the comparison with it also shows batch effects.
+    from_hub = [member for member in runnable if member.traits.loads_hub_model]
+    others = [member for member in runnable if not member.traits.loads_hub_model]
+    notes = _run_test(evidence, "batches", others, partial(_test_batches, evidence))
+    if not evidence.is_compared_on_load:
+        notes += _run_test(evidence, "library", from_hub, partial(_test_pipeline, evidence))
 
     # The next test judges options by the accuracy, which needs the right order.
     if pool.labels:
@@ -100,6 +103,14 @@ def _run_test(
     """Return the warnings of a test, or raise the problems of all models together."""
     steps = (partial(evidence.records.notes, test, member, partial(run, member)) for member in members)
     return [note for notes in gathered(*steps) for note in notes]
+
+
+def _test_pipeline(evidence: Evidence, member: Member) -> list[Note]:
+    rows = evidence.rows.rows(evidence.answered_positions(member))
+    if len(rows):
+        pool = evidence.pool.model_copy(update={"members": (member,)})
+        preflight.compared(pool, evidence.folder, rows, lambda *_: None, preflight.FEW_ROWS)
+    return []
 
 
 def _test_batches(evidence: Evidence, member: Member) -> list[Note]:

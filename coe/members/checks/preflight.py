@@ -24,6 +24,8 @@ from coe.types import Member, Pool
 from coe.types.tables import PredictionTable
 
 COMPARED_ROWS = 20
+FEW_ROWS = 8
+"""The rows for a model that may take seconds for each."""
 SAMPLE_ROWS = 200
 ROWS_TO_ORDER = 10
 """Rows of every class that the sample needs for a check of the classes' order; with fewer the remedy might be wrong."""

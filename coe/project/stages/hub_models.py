@@ -18,9 +18,8 @@ from coe.cascade.space import Space
 from coe.errors import CoeError, gathered
 from coe.io.data.dataset import DataSet
 from coe.io.storage import files
-from coe.io.storage.migrations.comparisons import tolerated_mismatch
 from coe.members.base import make_runner
-from coe.members.checks.preflight import COMPARED_ROWS, FirstLook, compared, first_look
+from coe.members.checks.preflight import COMPARED_ROWS, FEW_ROWS, FirstLook, compared, first_look
 from coe.members.code import fingerprint
 from coe.members.devices.assignment import using_all_cores
 from coe.members.hub.source import Source
@@ -31,8 +30,6 @@ from coe.types import Member, Pool
 from coe.types.base import significant
 
 CLASSES_FILE = "classes.json"
-FEW_ROWS = 8
-"""The rows on which `compare_on_few_rows` compares a model, which may take seconds for each."""
 LONG_RUN_S = 20.0
 """A full run that takes at least this long is worth a search on the sample, to predict the savings."""
 LIKELY_SAVINGS_BELOW = 0.75
@@ -114,13 +111,9 @@ def compare_on_few_rows(project: ProjectFolder, pool: Pool, data: DataSet) -> No
             _compare(project, pool, [member], data, FEW_ROWS)
 
 
-def compare_mismatched_again(project: ProjectFolder, pool: Pool, data: DataSet) -> None:
-    """Compare the models with a stored mismatch. Their outputs may be cached, so that nothing else would."""
-    for member in pool.members:
-        if member.traits.loads_hub_model and not _record(project, member):
-            name, inputs = _record_key(project, member)
-            if project.cache.is_fresh(tolerated_mismatch(name), inputs, survives_upgrade=True):
-                _compare(project, pool, [member], data, FEW_ROWS)
+def has_passed_comparison(project: ProjectFolder, member: Member) -> bool:
+    """Return whether this version of a model was compared with its pipeline before its run, or has none."""
+    return project.cache.is_fresh(*_record_key(project, member), survives_upgrade=True)
 
 
 def pipeline_comparisons(project: ProjectFolder, pool: Pool) -> tuple[str, ...]:
@@ -135,8 +128,9 @@ def _compare(project: ProjectFolder, pool: Pool, members: Sequence[Member], data
 
     progress = partial(project.progress, "loading and testing the models")
     results = compared(pool.model_copy(update={"members": tuple(members)}), project.folder, data, progress, rows)
-    for member in (member for member in members if results[member.name]):
-        project.cache.store_text(*_record_key(project, member), f"{member.name} {results[member.name]}.")
+    for member in (member for member in members if member.traits.loads_hub_model):
+        result = results[member.name]
+        project.cache.store_text(*_record_key(project, member), result and f"{member.name} {result}.")
 
 
 def _record(project: ProjectFolder, member: Member, *, survives_upgrade: bool = False) -> str:

@@ -13,6 +13,7 @@ from coe.members.code import fingerprint
 from coe.members.reading import Reading
 from coe.project.cache import digest
 from coe.project.folder import ProjectFolder
+from coe.project.stages.hub_models import has_passed_comparison
 from coe.project.stages.self_contained import packages_fingerprint
 from coe.types import Member, Pool
 from coe.types.notes import Note
@@ -34,6 +35,9 @@ class ModelRecords(Records):
 
     def notes(self, test: ModelTest, member: Member, run: Callable[[], Iterable[Note]]) -> list[Note]:
         """Return the warnings of a test, and run it unless this version of the model has passed it."""
+        if test == "library" and has_passed_comparison(self._project, member):
+            return []
+
         name, inputs = self._record(test, member)
         if test != "replies":  # generating them is slow, and they depend on the prompt more than on the rows
             inputs |= {"data": self._data_fingerprint, "packages": packages_fingerprint()}

@@ -110,10 +110,7 @@ class Predictions:
     def check_assumptions(self) -> None:
         """Raise `InvalidInput` if a certificate would rest on a guess about the rows or the classes."""
         assumptions.check_rows(self._project, self._inputs.rows, self._inputs.pool)
-
-        table = self.table()
-        hub_models.compare_mismatched_again(self._project, self._inputs.pool, self._inputs.rows)
-        assumptions.check_classes(self._project, self._inputs.rows.found, table)
+        assumptions.check_classes(self._project, self._inputs.rows.found, self.table())
 
     def held_out_table(self) -> PredictionTable:
         """Return the predictions that the served models repeat, which out-of-fold outputs are not."""

@@ -49,7 +49,8 @@ def check_job_models(backends: Backends, pilot: Pilot) -> CheckedModels:
     pool = backends.pool.model_copy(update={"members": members})
 
     reference = backends.state.job.reference
-    return check_models(_on_labels(project, pool, reference, pilot) or _on_pilot(project, pool, reference, pilot))
+    evidence = _on_labels(project, pool, reference, pilot) or _on_pilot(project, pool, reference, pilot)
+    return check_models(replace(evidence, is_compared_on_load=True))
 
 
 def _on_labels(project: ScoringProject, pool: Pool, reference: str, pilot: Pilot) -> Evidence | None:
