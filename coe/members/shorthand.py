@@ -58,7 +58,7 @@ FORMS = (
     "{transformers: FOLDER}, {openai: gpt-5.4-mini, key: OPENAI_API_KEY}"
 )
 OPTIONS = {
-    "sklearn": ("classes", "trusted", "then", *pickles.OPTIONS),
+    "sklearn": ("classes", "trusted", "then", "gaps", "trees", *pickles.OPTIONS),
     "lightgbm": ("classes", "categories"),
     "xgboost": ("classes", "categories", "gaps", "trees"),
     "catboost": ("classes", "gaps", "leading_zeros"),

@@ -1,6 +1,7 @@
 """Labels that lack a class of the models are accepted, and a wrong label column is refused with the right one."""
 
 import re
+from pathlib import Path
 
 import numpy as np
 import pytest
@@ -107,3 +108,34 @@ def test_a_diagnosis_names_no_library_that_the_project_lacks():
 
     assert "no better than always answering" in notes
     assert "XGBoost" not in notes
+
+
+def exported(labels, *, zipmap=True):
+    to_onnx = pytest.importorskip("skl2onnx", reason="needs skl2onnx").to_onnx
+    x = DAYS.to_numpy(np.float32)
+    model = LogisticRegression().fit(x, labels)
+    Path("m.onnx").write_bytes(to_onnx(model, x[:1], options={"zipmap": zipmap}).SerializeToString())
+    return model.predict(x)
+
+
+def test_a_class_of_a_zipmap_that_the_rows_lack_is_no_error():
+    own = exported(CLASSES[NUMBERS])
+    DAYS.assign(label=CLASSES[NUMBERS])[HAS_NO_SNOW].to_csv("rest.csv", index=False)
+
+    assert offline(project("m.onnx")) == own[HAS_NO_SNOW].tolist()
+
+
+def test_the_option_classes_is_proposed_for_an_export_only_where_it_renames_its_labels():
+    other_names = np.array(["a", "b", "c"])
+    DAYS.assign(label=CLASSES[NUMBERS]).to_csv("rest.csv", index=False)
+
+    exported(other_names[NUMBERS], zipmap=False)
+    with pytest.raises(InvalidInput, match="make it return the names of the data"):
+        project("m.onnx").predictions()
+
+    own = exported(other_names[NUMBERS])
+    with pytest.raises(InvalidInput, match="in the model's order") as refusal:
+        project("m.onnx").predictions()
+
+    (key,) = re.findall("`(.*?)`", refusal.value.problems[0].remedy)
+    assert offline(project(f"{{onnx: m.onnx, {key}}}")) == CLASSES[np.searchsorted(other_names, own)].tolist()

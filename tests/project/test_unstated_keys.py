@@ -1,6 +1,7 @@
 """A model whose files do not say how its inputs or outputs are meant is refused, and each proposed key works."""
 
 import json
+import pickle
 import re
 from pathlib import Path
 
@@ -130,6 +131,22 @@ def test_a_marker_that_was_missing_in_training_needs_its_key(has_labels, columns
     as_missing, _ = proposed_keys(f"xgboost: m.json{columns}", rows, labels)
 
     assert answers(f"xgboost: m.json{columns}, {as_missing}", rows, labels) == own.tolist()
+
+
+def test_a_pickled_booster_needs_its_marker_although_a_pickled_estimator_has_it():
+    rows, own = boosted(-999, missing=-999)
+    Path("m.pkl").write_bytes(pickle.dumps(xgboost.Booster(model_file="m.json")))
+
+    as_missing, _ = proposed_keys("joblib: m.pkl", rows)
+
+    assert answers(f"joblib: m.pkl, {as_missing}", rows) == own.tolist()
+
+    estimator = xgboost.XGBClassifier(n_estimators=5, missing=-999, n_jobs=1).fit(rows, own)
+    Path("m.pkl").write_bytes(pickle.dumps(estimator))
+
+    assert answers("joblib: m.pkl", rows) == estimator.predict(rows).tolist()
+    with pytest.raises(InvalidInput, match="option gaps is only for a Booster"):
+        answers(f"joblib: m.pkl, {as_missing}", rows)
 
 
 def test_a_marker_that_was_a_number_needs_its_key_only_without_labels():

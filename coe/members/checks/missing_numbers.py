@@ -30,8 +30,9 @@ _SIGNIFICANT_Z = 3.0
 
 
 def may_have_marker(member: Member) -> bool:
-    """Return whether neither a model's entry nor its file says which number stood for missing values."""
-    return member.runner == "xgboost" and "gaps" not in member.options
+    """Return whether a model may be a `Booster` whose entry does not say which number stood for missing values."""
+    is_pickle = member.runner == "sklearn" and bool(member.options.get("pickle"))
+    return (member.runner == "xgboost" or is_pickle) and "gaps" not in member.options
 
 
 def refuse_unstated_marker(member: Member, pool: Pool, folder: Path, rows: DataSet) -> None:
@@ -43,7 +44,11 @@ def refuse_unstated_marker(member: Member, pool: Pool, folder: Path, rows: DataS
         folder: The folder of the model's files.
         rows: Rows with their true labels among the pool's classes, and -1 for none.
     """
-    for marker, positions in _markers(rows):
+    markers = list(_markers(rows))
+    if not markers or not _lacks_marker(member, pool, folder):
+        return
+
+    for marker, positions in markers:
         marked = rows.rows(positions[:_MAX_ROWS])
         with_gaps = member.model_copy(update={"options": {**member.options, "gaps": marker}})
         number_answers, number_probs = _outputs(member, pool, folder, marked.x)
@@ -53,6 +58,12 @@ def refuse_unstated_marker(member: Member, pool: Pool, folder: Path, rows: DataS
         gain_z = _gain_z(missing_probs, number_probs, marked.y)
         if changed and gain_z > (-_SIGNIFICANT_Z if marker in MARKERS else _SIGNIFICANT_Z):
             raise InvalidInput(_unstated(member, marker, changed, len(marked)))
+
+
+def _lacks_marker(member: Member, pool: Pool, folder: Path) -> bool:
+    with closing(make_runner(member, pool, folder)) as runner:
+        runner.load()
+        return "gaps" in runner.inner.unsaid_options()
 
 
 def _markers(rows: DataSet) -> Iterator[tuple[int, IntArray]]:

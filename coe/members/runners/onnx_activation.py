@@ -1,4 +1,4 @@
-"""The activation function at the end of an ONNX graph, which says whether an output holds probabilities.
+"""The end of an ONNX graph: the activation that makes an output probabilities, and the names of the classes.
 
 ONNX Runtime does not list a graph's nodes, and the `onnx` package is optional. This module parses the file with the few
 fields of onnx.proto that connect the nodes.
@@ -9,7 +9,7 @@ from __future__ import annotations
 import mmap
 from collections.abc import Mapping, Sequence
 from pathlib import Path
-from typing import Literal, NamedTuple
+from typing import Any, Literal, NamedTuple
 
 import numpy as np
 from google.protobuf.message import DecodeError  # type: ignore[import-untyped]
@@ -30,8 +30,9 @@ _MESSAGES = {
         Field("op_type", 4, "bytes"),
         Field("attributes", 5, "bytes", "many"),
     ),
+    "Attribute": (Field("ints", 8, "int64", "many"), Field("strings", 9, "bytes", "many")),
 }
-_Model = message_classes("onnx", _MESSAGES)["Model"]
+_CLASSES = message_classes("onnx", _MESSAGES)
 
 _VALUE_PRESERVING = {
     "Cast",
@@ -64,18 +65,32 @@ def read_nodes(graph: Path) -> dict[str, Node]:
     The parser holds a copy of the weights until this function returns. Call it before ONNX Runtime loads the file, so
     that the two copies are never in memory together.
     """
-    try:
-        with graph.open("rb") as file:
-            content = mmap.mmap(file.fileno(), 0, access=mmap.ACCESS_READ)
-        model = _Model.FromString(memoryview(content))
-    except OSError, ValueError, DecodeError:  # ONNX Runtime also has a format of its own
-        return {}
-
     nodes = {}
-    for node in model.graph.nodes:
+    for node in _parse_nodes(graph):
         nodes[_first_name(node.outputs)] = Node(node.op_type.decode(errors="replace"), _first_name(node.inputs))
     nodes.pop("", None)  # the name of an omitted input or output
     return nodes
+
+
+def mapped_classes(graph: Path) -> tuple[str, ...]:
+    """Return the classes of a graph's ZipMap in the order of its output, or none if it has no single one."""
+    maps = [node for node in _parse_nodes(graph) if node.op_type == b"ZipMap"]
+    if len(maps) != 1:
+        return ()
+
+    attributes = [_CLASSES["Attribute"].FromString(attribute) for attribute in maps[0].attributes]
+    numbers = [number for attribute in attributes for number in attribute.ints]
+    names = [name.decode(errors="replace") for attribute in attributes for name in attribute.strings]
+    return tuple(map(str, sorted(names or numbers)))
+
+
+def _parse_nodes(graph: Path) -> Sequence[Any]:
+    try:
+        with graph.open("rb") as file:
+            content = mmap.mmap(file.fileno(), 0, access=mmap.ACCESS_READ)
+        return list(_CLASSES["Model"].FromString(memoryview(content)).graph.nodes)
+    except OSError, ValueError, DecodeError:  # ONNX Runtime also has a format of its own
+        return ()
 
 
 def _first_name(names: Sequence[bytes]) -> str:

@@ -95,6 +95,8 @@ class OnnxRunner(Runner):
         """The output with the answers, of an exported classifier."""
         self._columns: IntArray | None = None
         """The pool's classes of the output's columns; None where both have the same order."""
+        self._new_names: dict[str, Any] = {}
+        """The names that the option `classes` gives to the text labels of a ZipMap."""
         self.in_order: tuple[str, ...] = ()
         self._activation: Activation | None = None
         """The activation that makes the output probabilities, if the option `output` does not say what it is."""
@@ -301,8 +303,7 @@ class OnnxRunner(Runner):
         if labels and np.size(labels[0]) > items:
             raise no_classifier(self._where, is_multi_label=True, found=f"labels of shape {np.shape(labels[0])}")
         if isinstance(found, list):  # a map from class to probability for each item
-            if self._columns is None:
-                self._columns = pool_classes(list(found[0]), self._pool, self._where)
+            self._match_keys(list(found[0]))
             found = [list(scores.values()) for scores in found]
         values = np.asarray(found, dtype=np.float32)
         if values.ndim != 2 and not is_one_output(values.shape, self._pool):
@@ -313,6 +314,14 @@ class OnnxRunner(Runner):
         elif probs.shape[1] != len(self._pool.classes):
             return BatchReply(probs)  # refused for its shape
         return self._by_label(probs, np.asarray(labels[0])) if labels else BatchReply(probs)
+
+    def _match_keys(self, keys: list[Any]) -> None:
+        """Match the keys of a ZipMap output with the pool's classes, unless the option `classes` has done that."""
+        if self._columns is None:
+            self._columns = pool_classes(keys, self._pool, self._where)
+        elif "classes" in self._member.options and not set(keys) <= set(self._pool.classes):
+            names = zip(keys, self._member.options["classes"], strict=False)  # a wrong width is refused later
+            self._new_names = {key: name for key, name in names if isinstance(key, str)}
 
     @property
     def has_labels(self) -> bool:
@@ -363,7 +372,10 @@ class OnnxRunner(Runner):
         known, place = np.unique(labels, return_inverse=True)
         if "classes" not in self._member.options:
             self.in_order = known_by_order(known.tolist(), np.arange(len(self._pool.classes)), self._pool)
-        return pool_classes(known.tolist(), self._pool, self._where)[place.reshape(-1)]
+
+        # Without a ZipMap, nothing says which column a text label belongs to.
+        names = [self._new_names.get(name, name) for name in known.tolist()]
+        return pool_classes(names, self._pool, self._where, can_rename=labels.dtype.kind in "iu")[place.reshape(-1)]
 
     def _by_label(self, probs: Probabilities, labels: NDArray[Any]) -> BatchReply:
         """The probabilities with the graph's own labels as answers.

@@ -14,11 +14,18 @@ from coe.types import Member, Pool
 from coe.utils.plugins import import_path
 
 FILES = {"xgboost": "model.ubj", "lightgbm": "model.txt"}
+BOOSTER_OPTIONS = ("gaps", "trees")
+"""The options for what XGBoost's `Booster` does not record. Its estimators do."""
 
 
 def is_booster(model: Any) -> bool:
     """True for the plain model of XGBoost or LightGBM, which lacks scikit-learn's interface."""
     return type(model).__name__ == "Booster" and _library(model) in FILES
+
+
+def takes_booster_options(model: Any) -> bool:
+    """Return whether a model is XGBoost's `Booster`."""
+    return is_booster(model) and _library(model) == "xgboost"
 
 
 def booster_columns(model: Any) -> Sequence[str]:
@@ -30,7 +37,7 @@ def native_runner(model: Any, classes: Sequence[Any] | None, member: Member, poo
     """The library's runner, loaded with the file that the model saves. classes: their names in its order, if it has some."""
     library, names = _library(model), [] if classes is None else list(map(spelled, classes))
     options: dict[str, Any] = {} if names == [str(n) for n in range(len(names))] else {"classes": names}
-    options |= {key: value for key, value in member.options.items() if key == "classes"}
+    options |= {key: value for key, value in member.options.items() if key in ("classes", *BOOSTER_OPTIONS)}
     if (missing := getattr(model, "missing", None)) is not None and not math.isnan(missing):
         options["gaps"] = missing
     with tempfile.TemporaryDirectory() as folder:

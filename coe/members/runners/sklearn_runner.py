@@ -20,7 +20,7 @@ import json
 import sys
 import warnings
 import zipfile
-from collections.abc import Callable, Sequence
+from collections.abc import Callable, Mapping, Sequence
 from importlib.abc import MetaPathFinder
 from importlib.metadata import version
 from pathlib import Path
@@ -45,7 +45,13 @@ from coe.members.remote import resolved
 from coe.members.runners.boosted_trees import BoostedTreesRunner
 from coe.members.runners.categories import Categories
 from coe.members.runners.one_answer import no_classifier, places_in
-from coe.members.runners.pickled_trees import booster_columns, is_booster, native_runner
+from coe.members.runners.pickled_trees import (
+    BOOSTER_OPTIONS,
+    booster_columns,
+    is_booster,
+    native_runner,
+    takes_booster_options,
+)
 from coe.members.runners.sklearn_categories import (
     as_categorical,
     begins_with_vectorizer,
@@ -109,7 +115,7 @@ class SklearnRunner(Runner):
 
     def __init__(self, member: Member, pool: Pool, base_dir: Path) -> None:
         self._where = model_location(member.name)
-        unknown = sorted(set(member.options) - {"trusted", "classes", "then", *pickles.OPTIONS})
+        unknown = sorted(set(member.options) - {"trusted", "classes", "then", *BOOSTER_OPTIONS, *pickles.OPTIONS})
         if unknown:
             raise self._invalid("runner 'sklearn' takes the options trusted and classes", ", ".join(unknown))
         if member.weights is None or member.model:
@@ -122,6 +128,7 @@ class SklearnRunner(Runner):
         """The names that a label encoder gives to the estimator's classes."""
         self._trees: Runner | None = None
         """The runner that answers in place of this one; see `coe.members.runners.pickled_trees`."""
+        self._takes_booster_options = False
         self._other_version = ""
         """The version of scikit-learn that wrote a pickle, if it is not the installed one."""
         self._pool = pool
@@ -164,6 +171,10 @@ class SklearnRunner(Runner):
         """Read the estimator; `InvalidInput` where it contains untrusted code, or does not fit the pool."""
         threadpool_limits(limits=1)
         model = self._read()
+        self._takes_booster_options = takes_booster_options(model)
+        if not self._takes_booster_options and (extra := [key for key in BOOSTER_OPTIONS if key in self._options]):
+            raise self._invalid(f"option {extra[0]} is only for a Booster of XGBoost", last_step(model), "remove it")
+
         classes = getattr(model, "classes_", None)
         if (outputs := self._member.label_outputs) is not None:
             if not outputs.is_regressor and not _is_multi_label(model):
@@ -392,6 +403,10 @@ class SklearnRunner(Runner):
             if self._cut is not None:
                 return self._cut.answers(self._model.predict(inputs))
             return self._classes[places_in(self._model.classes_, self._model.predict(inputs), self._where)]
+
+    def unsaid_options(self) -> Mapping[str, str | int]:
+        """Return those of XGBoost's runner for a `Booster`."""
+        return self._trees.unsaid_options() if self._trees is not None and self._takes_booster_options else {}
 
     def _invalid(self, rule: str, found: str = "", remedy: str = "") -> InvalidInput:
         return InvalidInput(Problem(self._where, rule, found, remedy))

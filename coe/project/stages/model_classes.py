@@ -12,6 +12,7 @@ from coe.io.data.table_files import is_table, read_table
 from coe.io.storage.proposed_keys import DataKeys
 from coe.members.code import fingerprint
 from coe.members.own_classes import own_classes
+from coe.members.remote import resolved
 from coe.members.scores import placeholder_pool
 from coe.members.shorthand import member_from
 from coe.project.cache import digest
@@ -48,7 +49,7 @@ def with_model_classes(project: ProjectFolder, settings: Data, rows: DataSet) ->
         raise InvalidInput(Problem(location(project, "data"), rule, listed(label_names(rows)), remedy))
 
     for member, classes in classes_by_model:
-        if not _are_matched(member, classes, label_names(rows)):
+        if classes and not _are_matched(member, classes, label_names(rows)):
             _refuse_other_column(project, settings, rows, member, classes)
     return rows
 
@@ -62,7 +63,7 @@ def _classes_by_model(project: ProjectFolder, rows: DataSet) -> list[tuple[Membe
     if any(member.traits.loads_hub_model for member in members):
         return []
 
-    tabular = [member for member in members if member.traits.has_library_answers and not member.traits.is_network]
+    tabular = [member for member in members if member.traits.has_library_answers]
     return [(member, _classes_of(project, member, rows)) for member in tabular if member.score is None]
 
 
@@ -73,9 +74,20 @@ def _classes_of(project: ProjectFolder, member: Member, rows: DataSet) -> tuple[
             f"input-options/{digest(member.name, 'classes')[:16]}.json",
             {"model": fingerprint(member, project.folder)},
             tuple[str, ...],
-            lambda: own_classes(member, placeholder_pool(member), project.folder, rows.x[:2]),
+            lambda: _read_classes(project, member, rows),
         )
     return ()
+
+
+def _read_classes(project: ProjectFolder, member: Member, rows: DataSet) -> tuple[str, ...]:
+    if not member.traits.loads_onnx_graph:
+        return own_classes(member, placeholder_pool(member), project.folder, rows.x[:2])
+
+    from coe.members.runners.onnx_activation import mapped_classes  # imports protobuf
+
+    if member.weights is None or "classes" in member.options:
+        return ()
+    return mapped_classes(resolved(member.weights, project.folder))
 
 
 def _are_matched(member: Member, classes: Sequence[str], labels: tuple[str, ...]) -> bool:
