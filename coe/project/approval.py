@@ -12,7 +12,7 @@ from typing import Literal, Protocol, final
 
 from coe.errors import CannotCertify, InvalidInput, Problem, Remedy, Unavailable
 from coe.io.storage.proposed_keys import Keys
-from coe.project.folder import ProjectFolder, location
+from coe.project.folder import ProjectFolder, Question, location
 from coe.project.history import History, pinned_histories
 from coe.project.refutation import is_unguarded, live_evidence
 from coe.project.stages.logged_reference import LoggedReference, require_unrefuted, stored_comparison
@@ -20,13 +20,14 @@ from coe.types import Plan
 
 log = logging.getLogger("coe")
 
-Use = Literal["in_process", "job", "service", "files", "files_with_rows", "kept_release", "replica"]
+Use = Literal["in_process", "job", "service", "files", "files_with_rows", "kept_release", "running_release", "replica"]
 """What a plan is approved for.
 
 - `in_process`, `job`: answers that no audit watches.
 - `service`: a deployment, whose monitoring may protect its clients.
 - `files`: a cluster folder, whose service no command will test. `files_with_rows` if it can hold rows of the log.
-- `kept_release`: a rollback or its pin. That is the way out of an incident, so evidence against it is only a warning.
+- `kept_release`: a rollback or its pin. That may be the way out of an incident, so the user can overrule a refutation.
+- `running_release`: the pinned release of a service that runs it. Evidence against it is only a warning.
 - `replica`: a restart of what has been deployed, which must not fail.
 """
 
@@ -98,9 +99,9 @@ def approve[Source: PlanSource](
     """
     project = source.project
 
-    if use == "kept_release":
+    if use in ("kept_release", "running_release"):
         assert project is not None
-        _warn_of_evidence(project, source.plan)
+        _judge_kept_release(project, source.plan, use)
     elif use != "replica":
         _refuse_pinned(source, use, history)
         if project is not None:
@@ -110,8 +111,15 @@ def approve[Source: PlanSource](
     return Approved(source, _KEY)
 
 
-def _warn_of_evidence(project: ProjectFolder, plan: Plan) -> None:
+def _judge_kept_release(project: ProjectFolder, plan: Plan, use: Use) -> None:
     evidence = live_evidence(project, plan)
+
+    if evidence.refutation and use == "kept_release" and is_unguarded(project.file, plan):
+        refutation = f"The kept release may give wrong answers. {evidence.refutation}."
+        if project.go_on is None or not project.go_on(Question(refutation, "Deploy it anyway?")):
+            remedy = "repeat `coe up` with its options and --yes, or pass `go_on` to `coe.open`"
+            raise CannotCertify(f"{refutation}\nTo deploy it anyway, {remedy}")
+
     if doubt := evidence.refutation or evidence.warning:
         log.warning("the kept release: %s", doubt)
 

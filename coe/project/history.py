@@ -21,6 +21,7 @@ from coe.io.storage.permissions import private_folder
 from coe.io.storage.versioned import read_fields, write_fields
 from coe.project.cache import ProjectCache
 from coe.types import FrozenModel
+from coe.types.base import ExtendedModel
 
 RELEASES = "releases"
 """The folder in `.coe` with the histories."""
@@ -79,16 +80,20 @@ class Release(FrozenModel):
         return f"release {self.number} of {formatting.moment(self.deployed_s)} ({self.summary})"
 
 
-class Submission(FrozenModel):
+class Submission(ExtendedModel):
     """A release that Ray Serve was left to deploy. It joins the history once it is seen running.
 
     Attributes:
         release: The release, or None if it could not be kept.
         plan: The fingerprint of the plan that serves it.
+        log: The fingerprints of the model and the log that its replicas compare, if there is a log.
     """
+
+    added = ("log",)
 
     release: Release | None = None
     plan: str
+    log: dict[str, str] | None = None
 
 
 class History(FrozenModel):

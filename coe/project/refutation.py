@@ -17,7 +17,7 @@ from coe.project.folder import ProjectFolder
 from coe.project.plan_files import find_plan_file
 from coe.project.stages.error_budget import tested_rows
 from coe.project.store_entries import LEDGER
-from coe.project.verdicts import failed_verdict
+from coe.project.verdicts import failed_verdict, samples_behind
 from coe.types import Certificate, Plan
 from coe.types.notes import Note
 
@@ -143,12 +143,10 @@ def _shares_rows(certificate: Certificate, other: Certificate) -> bool:
 
 
 def _has_same_rows(project: ProjectFolder, certificate: Certificate, other: Certificate) -> bool:
-    """Return whether two certificates have the same rows, even if their models differ."""
+    """Return whether a certificate rests mostly on the rows of another, even if their models differ."""
     if certificate.data_fingerprint == other.data_fingerprint:
         return True
-
-    rows = tested_rows(project.cache, certificate.looks)
-    return rows is not None and rows == tested_rows(project.cache, other.looks)
+    return tested_rows(project.cache, other.looks) in samples_behind(project, certificate)
 
 
 def _is_same_cascade(certificate: Certificate, other: Certificate) -> bool:

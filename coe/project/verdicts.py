@@ -19,9 +19,10 @@ from coe.ledger.report.findings.monitoring import recovery_steps
 from coe.ledger.report.types import ShadowAccuracy
 from coe.project.cache import ProjectCache, digest
 from coe.project.folder import ProjectFolder
-from coe.project.stages.error_budget import tested_rows
+from coe.project.project_data import ProjectData
+from coe.project.stages.error_budget import samples_containing, tested_rows
 from coe.project.store_entries import VERDICTS
-from coe.types import Claim, FrozenModel, Plan
+from coe.types import Certificate, Claim, FrozenModel, ItemHashes, Plan
 
 
 class Verdict(FrozenModel):
@@ -103,10 +104,9 @@ def failed_verdict(project: ProjectFolder, plan: Plan) -> str:
     if plan.cascade.members == (plan.workload.reference,):
         return ""
 
-    cache = project.cache.lasting
-    if failure := own_failure(cache, plan):
+    if failure := own_failure(project.cache.lasting, plan):
         subject = "this cascade"
-    elif failure := _failure_on_same_rows(cache, plan):
+    elif failure := _failure_on_same_rows(project, plan):
         subject = "another cascade that was certified on the same rows"
     else:
         return ""
@@ -119,15 +119,29 @@ def failed_verdict(project: ProjectFolder, plan: Plan) -> str:
     )
 
 
-def _failure_on_same_rows(cache: ProjectCache, plan: Plan) -> Verdict | None:
+def samples_behind(project: ProjectFolder, certificate: Certificate) -> list[ItemHashes]:
+    """Return a certificate's rows, and the earlier samples that most of them come from.
+
+    A sample of live queries is new evidence, even if its inputs repeat earlier ones.
+    """
+    rows = tested_rows(project.cache, certificate.looks)
+    if rows is None:
+        return []
+
+    is_live = ProjectData(project.folder, tuple(project.data_files)).is_live_sample
+    return [rows] if is_live else [rows, *samples_containing(project.cache, rows)]
+
+
+def _failure_on_same_rows(project: ProjectFolder, plan: Plan) -> Verdict | None:
     """Return the latest failure of another cascade on a plan's rows, unless a later verdict is for the plan."""
-    verdicts = _read_verdicts(cache)
+    certificate = plan.cascade.certificate
+    verdicts = _read_verdicts(project.cache.lasting)
     own = verdicts.pop(cascade_id(plan), None)
     failures = [verdict for verdict in verdicts.values() if not verdict.holds]
-    if not failures:
+    if certificate is None or not failures:
         return None
 
-    rows = set(_row_hashes(cache, plan))
+    rows = {certificate.data_fingerprint, *map(digest, samples_behind(project, certificate))}
     failures = [failure for failure in failures if rows.intersection(failure.rows)]
     if own is not None and own.holds_for(plan):
         failures = [failure for failure in failures if failure.labeled_until_s > own.labeled_until_s]

@@ -49,6 +49,12 @@ class ItemHashes(FrozenModel):
         result: BoolArray = np.isin(hashes >> _cut(self.items), self._kept())
         return result
 
+    def count_in(self, other: ItemHashes) -> int:
+        """Return the number of distinct items that another set has too."""
+        cut = max(_cut(self.items), _cut(other.items))
+        own, others = (each._kept() >> (cut - _cut(each.items)) for each in (self, other))
+        return len(np.intersect1d(own, others))
+
     def _kept(self) -> Hashes:
         by_significance = np.frombuffer(zlib.decompress(base64.b64decode(self.packed, validate=True)), np.uint8)
         steps = np.ascontiguousarray(by_significance.reshape(8, -1).T).view("<u8").ravel()

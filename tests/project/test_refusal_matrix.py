@@ -18,6 +18,8 @@ from unittest import mock
 import click
 import numpy as np
 import pytest
+import scipy.sparse
+import xgboost
 import yaml
 from ray.serve.exceptions import RayServeException
 
@@ -27,10 +29,14 @@ from coe import serve
 from coe.cli.main import VERBS
 from coe.deploy.run_command import RunCommand
 from coe.deploy.up import binding
+from coe.errors import CannotCertify
 from coe.members.base import make_runner
 from coe.members.checks.self_check import FailedSelfCheck, run_self_check
 from coe.members.runners.function_runner import CallableRunner
+from coe.members.runners.xgboost_runner import XGBoostRunner
 from coe.project.approval import Approved, ProjectPlan
+from coe.project.history import History, Release, write_history
+from coe.serving.cluster import applications, served_plans
 from tests.journeys.commands import attempt, run, run_refused
 from tests.journeys.measurements import fixed_measurements
 from tests.project.stand_in_cluster import ADDRESS, StandInCluster
@@ -41,6 +47,8 @@ from tests.support.failed_shadow import store_failure
 
 pytestmark = pytest.mark.slow
 
+ROWS = 1000
+
 
 @dataclass
 class Shop:
@@ -48,11 +56,12 @@ class Shop:
 
     folder: Path
     cluster: StandInCluster
+    patch: pytest.MonkeyPatch
 
     @property
     def written(self):
         """A cluster folder from before the project was spoiled."""
-        return self.folder.with_name("written")
+        return self.folder / "cluster"
 
     @property
     def output(self):
@@ -72,7 +81,7 @@ class Shop:
 
 
 def write_shop(folder, seed=0):
-    write_project(folder, scores(2000, seed=seed), DIFFERS, "")
+    write_project(folder, scores(ROWS, seed=seed), DIFFERS, "")
     edit(folder, promise={"differs": "at most 2% from large", "p99": "5 s", "load": "1/s"}, cascade=tiers(0.9))
 
 
@@ -92,7 +101,8 @@ def shop(checked, tmp_path, monkeypatch):
     monkeypatch.setattr(serve.service, "is_on_head", lambda: True)
     monkeypatch.setattr(serve.config_updates, "find_entry", lambda *_: None)
     with fixed_measurements():
-        yield Shop(shutil.copytree(checked, tmp_path / "shop"), StandInCluster(tmp_path / "cluster", monkeypatch))
+        cluster = StandInCluster(tmp_path / "cluster", monkeypatch)
+        yield Shop(shutil.copytree(checked, tmp_path / "shop"), cluster, monkeypatch)
 
 
 def tiers(threshold):
@@ -252,11 +262,27 @@ def refute(shop):
     write_audits(project, project.plan())
 
 
-def refute_and_change_the_cascade(shop):
-    """With another model and threshold, only the rows are the same."""
+def write_and_refute(shop):
+    shop.command("plan", "--write", shop.written)
     refute(shop)
+
+
+def refute_and_change_the_cascade(shop):
+    """With another model and threshold, only the rows are the same, except for a few."""
+    refute(shop)
+    drop_rows(shop)
     shop.add_code("\ndef other(x):\n    return _probabilities(1.01 * x[:, 0])\n")
     edit(shop.folder, models={"small": "score_models:other", "large": "score_models:large"}, cascade=tiers(0.89))
+
+
+def drop_rows(shop):
+    path = shop.folder / "rows.csv"
+    path.write_text("".join(path.read_text().splitlines(keepends=True)[:-30]))
+
+
+def fail_verdict(shop):
+    store_failure(shop.open())
+    drop_rows(shop)
 
 
 def use_log(shop):
@@ -264,10 +290,10 @@ def use_log(shop):
     edit(shop.folder, data={"file": "rows.csv", "answers": "label", "classes": ["fraud", "none"]})
 
 
-def refute_log(shop):
-    """Deploy a model whose replica runs the real self-check, and fails it."""
+def failing_self_check(shop):
+    """Give the project a model that contradicts its log, and return a function that runs its real self-check."""
 
-    def start_replica():
+    def run_check():
         plan = shop.cluster.plan
         member = plan.pool.member("large")
         runner = make_runner(member, plan.pool, shop.folder)
@@ -275,11 +301,22 @@ def refute_log(shop):
         try:
             run_self_check(member, runner.ask, shop.cluster.package("large"), on_gpu=False)
         except FailedSelfCheck as error:
-            shop.cluster.args = {}
-            raise coe.Unavailable(f"large does not start: {error}") from None
+            return str(error)
+        pytest.fail("the self-check has passed")
 
     use_log(shop)
-    shop.add_code("\ndef large(x):\n    return _probabilities(-x[:, 1])\n")
+    swap_classes(shop)
+    return run_check
+
+
+def refute_log(shop):
+    run_check = failing_self_check(shop)
+
+    def start_replica():
+        failure = run_check()
+        shop.cluster.args = {}
+        raise coe.Unavailable(f"large does not start: {failure}")
+
     with mock.patch.object(shop.cluster, "wait", start_replica), pytest.raises(coe.CoeError, match="does not start"):
         shop.command("up", "--address", ADDRESS)
 
@@ -303,7 +340,26 @@ def leave_label_order_open(shop):
         "    return [{'threat': threat, 'toxic': toxic} for threat, toxic in _probabilities(x[:, 0]).tolist()]\n"
     )
     edit(shop.folder, data="rows.csv", multi_label={"toxic": 0.5, "threat": 0.5}, cascade=["large"])
-    np.savetxt(shop.folder / "rows.csv", scores(2000), delimiter=",", header="small,large", comments="")
+    np.savetxt(shop.folder / "rows.csv", scores(ROWS), delimiter=",", header="small,large", comments="")
+
+
+def train_on_sparse_matrix(shop, **options):
+    """Serve trees for which the zeros of the first column were missing values."""
+    first = scores(ROWS)[:, 0]
+    values = np.where(first > 0, 0, 1 - first)
+    is_fraud = (values == 0) | (values > 2)
+    lines = (f"{value:.6f},{n},{'fraud' if is_fraud[n] else 'none'}\n" for n, value in enumerate(values))
+    (shop.folder / "rows.csv").write_text("small,large,label\n" + "".join(lines))
+
+    training = xgboost.DMatrix(scipy.sparse.csr_matrix(np.stack([values, 0 * values], axis=1)), ~is_fraud)
+    xgboost.train({"objective": "binary:logistic", "nthread": 1}, training, 10).save_model(shop.folder / "large.json")
+    models = {"small": "score_models:small", "large": {"xgboost": "large.json", **options}}
+    edit(shop.folder, models=models, cascade=["large"])
+
+
+def differ_from_library(shop):
+    train_on_sparse_matrix(shop, gaps=0)
+    shop.patch.setattr(XGBoostRunner, "_predicted", lambda _, frame: np.zeros(len(frame), dtype=int))
 
 
 def plant_key(shop):
@@ -324,14 +380,16 @@ USES_MODELS = USES_PLAN | {"certifies"}
 
 REFUSALS = {
     "pin": Refusal(roll_back, "is pinned to release 1", frozenset({"answers", "writes", "binds", "saved"})),
-    "refuted certificate": Refusal(refute, "Live audits refute", USES_PLAN),
+    "refuted certificate": Refusal(write_and_refute, "Live audits refute", USES_PLAN | {"saved"}),
     "refuted rows": Refusal(refute_and_change_the_cascade, "Live audits refute", USES_PLAN),
-    "failed verdict": Refusal(lambda shop: store_failure(shop.open()), "FAILS its limit", USES_PLAN),
+    "failed verdict": Refusal(fail_verdict, "FAILS its limit", USES_PLAN),
     "refuted log": Refusal(refute_log, "must be a log of large", USES_PLAN),
     "uncompared log": Refusal(use_log, "has never been compared with large", frozenset({"writes"})),
     "order of classes": Refusal(swap_classes, "its classes by position|the order of their classes", USES_MODELS),
     "order of labels": Refusal(leave_label_order_open, "must list the labels in the order", USES_MODELS),
     "batch effects": Refusal(normalize_by_batch, "must answer a row alike in every batch", USES_MODELS),
+    "library": Refusal(differ_from_library, "must match its library's own predict", USES_MODELS),
+    "sparse matrix": Refusal(train_on_sparse_matrix, "seems to have been trained on a sparse matrix", USES_MODELS),
     "private file": Refusal(plant_key, "and is not deployed", frozenset({"writes", "binds", "deploys", "resumes"})),
 }
 
@@ -362,10 +420,10 @@ def test_a_refusal_stops_every_entrance(shop, refusal):
 def test_deployments_keep_a_pinned_release_until_it_is_resumed(shop):
     roll_back(shop)
     pinned = shop.cluster.plan
-    undone = SimpleNamespace(plan=shop.open().plan())
+    undone = SimpleNamespace(plan=shop.open().plan(), folder=None)
 
     # A cluster folder may have the pinned plan itself, or update another application.
-    serve._approve_saved(SimpleNamespace(plan=pinned), "shop")
+    serve._approve_saved(SimpleNamespace(plan=pinned, folder=None), "shop")
     serve._approve_saved(undone, "staging")
     with pytest.raises(coe.Unavailable, match="is pinned"):
         serve._approve_saved(undone, "default")
@@ -397,12 +455,52 @@ def test_a_refutation_leaves_the_reference_a_rollback_and_newer_rows(shop, caplo
 
     edit(shop.folder, cascade=["large"])
     shop.command("up", "--address", ADDRESS)
-    shop.open().up(rollback=True)
+    with pytest.raises(CannotCertify, match="(?s)Live audits refute.*--yes"):
+        shop.open().up(rollback=True)
+    assert shop.cluster.plan != first
+
+    shop.command("up", "--rollback", "--yes")
     assert shop.cluster.plan == first
+
+    shop.open().up(address=ADDRESS)
     assert "the kept release: Live audits refute" in caplog.text
+
+    shop.cluster.args = {}
+    with pytest.raises(CannotCertify, match="Live audits refute"):
+        shop.open().up(address=ADDRESS)
 
     write_shop(shop.folder, seed=1)
     shop.command("up", "--resume")
+
+
+def test_a_cluster_folder_in_its_project_meets_a_local_pin_unless_it_is_running(shop):
+    shop.command("plan", "--write", shop.written)
+    release = Release(number=1, deployed_s=1.0, summary="", content="", files={})
+    write_history(shop.open().cache, History(is_local=True, releases=(release,)).rolled_back_to(release))
+
+    with pytest.raises(RayServeException, match="the local service is pinned"):
+        build_written_folder(shop)
+
+    shop.cluster.args = yaml.safe_load((shop.written / "serve.yaml").read_text())["applications"][0]["args"]
+    serve._approve_saved(serve.PlannedArgs(**shop.cluster.args), "shop")
+
+
+@pytest.mark.parametrize("command", [("check",), ("up", "--address", ADDRESS)], ids=lambda words: words[0])
+def test_a_log_stays_refuted_if_its_replica_fails_after_serve_deploy_has_returned(shop, monkeypatch, command):
+    run_check = failing_self_check(shop)
+    shop.cluster.serve_deploy(shop.open())
+
+    details = applications.serve_details()
+    details["applications"]["shop"]["status"] = "DEPLOY_FAILED"
+    details["applications"]["shop"]["deployments"]["router"]["message"] = f"FailedSelfCheck: {run_check()}"
+    monkeypatch.setattr(applications, "serve_details", lambda: details)
+    monkeypatch.setattr(served_plans, "deployment_statuses", lambda _: {"large": "DEPLOY_FAILED"})
+
+    with pytest.raises(coe.CoeError, match="must be a log of large"):
+        shop.command(*command)
+
+    (shop.folder / ".coe/log-comparison.json").unlink()
+    shop.command("check")
 
 
 def test_a_refuted_log_holds_without_the_data_and_ends_with_the_model(shop):

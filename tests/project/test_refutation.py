@@ -1,14 +1,19 @@
 """Audits in the ledger refute every certificate on the served rows, except a limit that they do not contradict."""
 
+import numpy as np
 import pytest
 
+from coe.cascade.leakage import hash_texts
 from coe.errors import CannotCertify
+from coe.io.storage import files
 from coe.project.approval import ProjectPlan, approve
 from coe.project.folder import ProjectFolder
 from coe.project.refutation import live_evidence
+from coe.project.stages.error_budget import SAMPLES_FILE
 from coe.project.store_entries import LEDGER
-from coe.types import Looks
+from coe.types import ItemHashes, Looks
 from coe.types.records import Answer, Audit, Auditing
+from coe.types.seen import UsedSample, UsedSamples
 from tests.support.ledger_case import PLAN, START_S, write
 
 
@@ -65,3 +70,27 @@ def test_later_audits_clear_only_the_cascade_that_they_confirm(project):
 
     assert not live_evidence(project, confirmed).refutation
     assert live_evidence(project, plan_with(0.1, cascade_fingerprint="other")).refutation
+
+
+@pytest.mark.parametrize(
+    ("rows", "data", "is_refuted"),
+    [
+        (range(10, 1100), "rows.csv", True),
+        (range(400, 1400), "rows.csv", True),
+        (range(600, 1600), "rows.csv", False),
+        ([*range(100)] * 10, "rows.csv", False),
+        (range(10, 1020), ".coe/recent/sample.csv", False),
+    ],
+    ids=["edited", "mostly old", "mostly new", "frequent inputs", "live queries"],
+)
+def test_a_refutation_holds_until_most_rows_are_new(project, rows, data, is_refuted):
+    def sample(numbers, attempt):
+        hashes = ItemHashes.of(hash_texts(np.array(list(map(str, numbers)))), "content")
+        return UsedSample(rows=hashes, input_format="", attempts=(attempt,))
+
+    samples = UsedSamples(samples=(sample(range(1000), "first"), sample(rows, "second")))
+    files.write(project.cache.path(SAMPLES_FILE), samples)
+    (project.folder / "coe.yaml").write_text(f"models: {{large: 'models:large'}}\ndata: {data}\n")
+    plan = plan_with(0.05, data_fingerprint="other", looks=Looks(questions=("first", "second")))
+
+    assert bool(live_evidence(ProjectFolder(project.folder), plan).refutation) == is_refuted

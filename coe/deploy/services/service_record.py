@@ -18,6 +18,7 @@ from typing import TYPE_CHECKING
 
 from coe.deploy.services.ledgers import index_in_store, read_from_store, read_store_index, write_to_store
 from coe.deploy.services.on_cluster import follow_environment, recall_named_service
+from coe.deploy.services.refused_log import store_late_refusal
 from coe.deploy.services.shared_results import (
     SharedResults,
     adopt_results,
@@ -325,7 +326,12 @@ def shared_record(
 
         if resolve is None:
             recall_named_service(project)
-        yield stack.enter_context(locked_record(project, purpose, notify, resolve, waits=waits))
+
+        record = stack.enter_context(locked_record(project, purpose, notify, resolve, waits=waits))
+        if record.identity is not None:
+            with suppress(OSError, CoeError):  # `pull` has warned of a record that cannot be read or written
+                store_late_refusal(project, record.identity, is_local=False)
+        yield record
 
 
 @contextmanager

@@ -27,6 +27,7 @@ from coe.deploy.services.identity import Identity, Intent
 from coe.deploy.services.on_cluster import remember
 from coe.deploy.services.other_applications import announce_start, announce_update, warn_of_second_fleet
 from coe.deploy.services.project import ClassifierProject
+from coe.deploy.services.refused_log import store_late_refusal
 from coe.deploy.services.registry import register_service
 from coe.deploy.services.resolution import resolve_service
 from coe.deploy.services.service_record import SharedRecord, locked_record
@@ -279,7 +280,10 @@ class Deployment:
             self._register()
 
         self._share_release()
-        submission = Submission(release=self._release, plan=self._plan.fingerprint())
+        logged = self.packaged.source.log
+        submission = Submission(
+            release=self._release, plan=self._plan.fingerprint(), log=None if logged is None else logged.fingerprints
+        )
         write_history(self._project.cache, self._read_history().changed(submission=submission))
 
     def _register(self) -> None:
@@ -329,6 +333,9 @@ def _settle_submission(project: ProjectFolder, entrance: Entrance, identity: Ide
     if application and is_ready_with(application, submission.plan):
         _record_release(project, history, submission.release, submission.plan, lambda _: None)
         return
+
+    if identity is not None:
+        store_late_refusal(project, identity, is_local=entrance.is_local)
 
     write_history(project.cache, history.changed(submission=None))
     if (served := served_plan(project)) is not None and has_file_record(project, served):

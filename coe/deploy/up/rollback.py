@@ -58,8 +58,9 @@ def release_to_deploy(
         others = " or ".join(record.identity.relatives)
         log.warning("release %d does not record its application, so it may have run as %s", release.number, others)
 
+    is_running = switch is None and record.identity is not None and record.identity.served is not None
     with restored_release(project, _with_available_files(project, history, release, record)) as source:
-        yield approve(source, "kept_release"), release
+        yield approve(source, "running_release" if is_running else "kept_release"), release
 
     # Python callers get no notes, but must learn that their changes were not deployed.
     notice = read_history(project.cache, is_local=entrance.is_local).pin_notice

@@ -14,6 +14,7 @@ from coe.members.checks.logged_answers import LogComparison
 from coe.members.checks.self_check import Samples, sample_file
 from coe.members.checks.synthetic_rows import synthetic_rows
 from coe.project.folder import Notify
+from coe.project.stages.logged_reference import store_comparison
 from coe.serving.cluster.smoke_check import faults, self_check_alerts, wait_for_hung_replicas, with_served_model
 from coe.types import Plan
 
@@ -44,7 +45,7 @@ def storing_refuted_log(source: Deployable) -> Iterator[None]:
         yield
     except Unavailable as error:
         if source.log is not None and (comparison := LogComparison.find_in(str(error))) is not None:
-            source.log.store(comparison)
+            store_comparison(source.project, source.log.fingerprints, comparison)
         raise
 
 

@@ -46,12 +46,18 @@ def recorded_attempts(cache: ProjectCache) -> Looks:
 
 def tested_rows(cache: ProjectCache, looks: Looks) -> ItemHashes | None:
     """Return the rows of the last of some attempts, or None if this folder has no record of them."""
-    path = cache.path(SAMPLES_FILE)
-    if not looks.questions or not path.exists():
-        return None
-
-    samples = files.read(path, UsedSamples).samples
+    samples = _recorded_samples(cache) if looks.questions else ()
     return next((sample.rows for sample in samples if looks.questions[-1] in sample.attempts), None)
+
+
+def samples_containing(cache: ProjectCache, rows: ItemHashes) -> list[ItemHashes]:
+    """Return the recorded samples that have more than half of some rows. A repeated row counts once among those."""
+    return [sample.rows for sample in _recorded_samples(cache) if 2 * rows.count_in(sample.rows) > rows.items]
+
+
+def _recorded_samples(cache: ProjectCache) -> tuple[UsedSample, ...]:
+    path = cache.path(SAMPLES_FILE)
+    return files.read(path, UsedSamples).samples if path.exists() else ()
 
 
 class ErrorBudget:
@@ -152,16 +158,12 @@ class ErrorBudget:
 
     def _read_samples(self) -> tuple[UsedSample, ...]:
         """Return the recorded samples. A missing file is safe, because all attempts then count."""
-        path = self._cache.path(SAMPLES_FILE)
-        if not path.exists():
-            return ()
-
         try:
-            return files.read(path, UsedSamples).samples
+            return _recorded_samples(self._cache)
         except InvalidInput as error:
             rule = f"cannot be read ({error.problems[0].rule}); it records the rows of earlier certifications"
             remedy = (
                 "upgrade coe if a newer release wrote it, or restore it; if you remove it, all earlier tests count "
                 "as tests on the current rows"
             )
-            raise InvalidInput(Problem(str(path), rule, remedy=remedy)) from None
+            raise InvalidInput(Problem(str(self._cache.path(SAMPLES_FILE)), rule, remedy=remedy)) from None

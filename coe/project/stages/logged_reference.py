@@ -45,6 +45,11 @@ def stored_comparison(project: ProjectFolder) -> LogComparison:
     return _read_comparison(path) if path.exists() else LogComparison()
 
 
+def store_comparison(project: ProjectFolder, fingerprints: Fingerprints, comparison: LogComparison) -> None:
+    """Store a comparison that was made on a cluster. It holds until the model or the log changes."""
+    project.cache.store(COMPARISON_FILE, fingerprints, lambda path: write_fields(path, asdict(comparison)))
+
+
 def require_unrefuted(project: ProjectFolder, model: str, comparison: LogComparison) -> None:
     """Raise `InvalidInput` if a stored comparison refutes a model's log."""
     if comparison.is_refuted:
@@ -112,13 +117,13 @@ class LoggedReference:
             InvalidInput: The comparison refutes the log.
         """
         if self._member.traits.is_deployment and self.can_call is not None:
-            is_stored = self.project.cache.is_fresh(COMPARISON_FILE, self._cache_inputs, survives_upgrade=True)
+            is_stored = self.project.cache.is_fresh(COMPARISON_FILE, self.fingerprints, survives_upgrade=True)
             if not is_stored and not self.can_call(self._member):
                 return LogComparison()  # not stored, so that a later check can compare
 
         comparison = self.project.cache.get(
             COMPARISON_FILE,
-            self._cache_inputs,
+            self.fingerprints,
             compute=self._compare_here,
             read=_read_comparison,
             write=lambda path, comparison: write_fields(path, asdict(comparison)),
@@ -130,14 +135,17 @@ class LoggedReference:
     def compare_deployed(self, predict: Callable[[Batch], Probabilities]) -> None:
         """Compare the served model with the log, store the result, and raise `InvalidInput` if it differs."""
         comparison = self._compare(predict, batch_rows=1)  # a single row always fits in a replica's memory
-        self.store(comparison)
+        store_comparison(self.project, self.fingerprints, comparison)
         require_unrefuted(self.project, self._member.name, comparison)
 
-    def store(self, comparison: LogComparison) -> None:
-        """Store a comparison that was made on a cluster. It holds until the model or the log changes."""
-        self.project.cache.store(
-            COMPARISON_FILE, self._cache_inputs, lambda path: write_fields(path, asdict(comparison))
-        )
+    @cached_property
+    def fingerprints(self) -> Fingerprints:
+        """Those of the model, and of the rows on which it is compared with its log."""
+        x, probs = self._sample
+        return {
+            "model": fingerprint(self._member, self.project.folder),
+            "log": digest(*content_hashes(x), probs.tolist()),
+        }
 
     def describe(self) -> str:
         """Return a sentence on how far the certificate rests on the log."""
@@ -194,14 +202,6 @@ class LoggedReference:
     @cached_property
     def _sample_rows(self) -> IntArray:
         return compared_rows(answered(self._probs))
-
-    @cached_property
-    def _cache_inputs(self) -> Fingerprints:
-        x, probs = self._sample
-        return {
-            "model": fingerprint(self._member, self.project.folder),
-            "log": digest(*content_hashes(x), probs.tolist()),
-        }
 
     def _compare(self, predict: Callable[[Batch], Probabilities], batch_rows: int) -> LogComparison:
         step = f"comparing {self._member.name} with its log"
