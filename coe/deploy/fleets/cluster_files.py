@@ -19,7 +19,7 @@ from coe.deploy.image import PROJECT_URI
 from coe.deploy.services.cluster_files import cluster_setup, stage_project, tokens_beside
 from coe.deploy.services.deployable import Deployable, with_results
 from coe.deploy.up.check_samples import can_check_log, sample_files
-from coe.deploy.up.serve_config import _server_notes, file_references, project_serve_config
+from coe.deploy.up.serve_config import file_references, project_serve_config, server_notes
 from coe.errors import Command, InvalidInput, Problem
 from coe.io.storage import files
 from coe.members.remote import is_uri
@@ -77,7 +77,7 @@ def _write_approved(approved: Sequence[Approved[Deployable]], plan: FleetPlan, f
             references = list(file_references(source.plan).values())
             own_notes += stage_project(source.project, references, samples, folder, staged / name)
             configs.append(_serve_config(source, plan))
-        notes += [f"{name}: {note}" for note in (*own_notes, *_server_notes(source, source.plan))]
+        notes += [f"{name}: {note}" for note in (*own_notes, *server_notes(source, source.plan))]
 
     requirements = (path.read_text(encoding="utf-8") for path in sorted(staged.glob(f"*/{REQUIREMENTS}")))
     lines = dict.fromkeys(line for text in requirements for line in text.splitlines())

@@ -162,10 +162,10 @@ def _write_approved(
 
     references = list(file_references(plan).values())
     notes += write_files(project, plan, references, config, folder, samples, report_settings(project), trial=trial)
-    return (*notes, *_server_notes(source, plan), *ceiling_notes(plan, source.file.service.scaling))
+    return (*notes, *server_notes(source, plan), *ceiling_notes(plan, source.file.service.scaling))
 
 
-def _server_notes(source: Deployable, plan: Plan) -> Iterator[str]:
+def server_notes(source: Deployable, plan: Plan) -> Iterator[str]:
     """Yield what the nodes need for the plan's language models, and cannot get from the files."""
     for member in plan.pool.members:
         if member.traits.is_server and not (source.folder / REQUIREMENTS).is_file():
