@@ -34,7 +34,7 @@ from benchmarks.gpu.workers import BATCHES, ONE_THREAD
 from coe.cost.capacity import CONTEXT_GIB, GPU_PROCESS_GIB, IN_FLIGHT_PER_REPLICA
 from coe.members.devices.assignment import CPU, GIB
 from coe.serving.fused_timing import loaded_pipeline, trial_placement
-from coe.serving.model_loading import device_of, stop_compiling
+from coe.serving.model_loading import device_of
 from coe.serving.pipeline import Pipeline
 
 VOTERS = ("a", "b", "c")
@@ -102,6 +102,8 @@ class Replica:
 def _serve(voters: Sequence[str], settings: Settings, pipe: Connection) -> None:
     """Send the time of the start. Then answer a batch size and a duration with a time, and None with the memory."""
     os.environ.update(ONE_THREAD | ({"CUDA_VISIBLE_DEVICES": ""} if settings.is_on_cpu else {}))
+    from coe.members.devices.torch_device import stop_compiling  # torch reads those variables
+
     texts = np.array([[text] for text in settings.texts], dtype=object)
     batches = {size: np.split(texts[: BATCHES * size], BATCHES) for size in settings.sizes}
 

@@ -30,7 +30,7 @@ from coe.serving.full_batch import calibrate
 from coe.serving.gpu_shares import GpuReservation
 from coe.serving.inventory import own_gpu_model
 from coe.serving.logs import write_to_serves_log
-from coe.serving.model_loading import check_outputs, loaded, replica_device, stop_compiling
+from coe.serving.model_loading import check_outputs, loaded, replica_device
 from coe.serving.pipeline import build_pipeline
 from coe.serving.replica_discovery import Addressable
 from coe.serving.replica_server import PredictBatch, ReplicaServer
@@ -116,6 +116,8 @@ class MemberReplica(Addressable):
         if self._device is not None and simulated_device() is None:
             calibrate(executor, predict, pool, placement, Path(self._base_dir or "."))
         if self._has_compiled_model:
+            from coe.members.devices.torch_device import stop_compiling  # imports torch
+
             stop_compiling()
         return predict
 

@@ -91,13 +91,6 @@ def loaded(
     return _start_within_memory(pool, placement, base_dir, device, alert)
 
 
-def stop_compiling() -> None:
-    """From now on, run eagerly any input that no compiled code covers, so that no query waits for a compiler."""
-    import torch
-
-    torch.compiler.set_stance("eager_on_recompile")
-
-
 def _is_chosen_to_compile(pool: Pool, placement: Placement) -> bool:
     return placement.member in placement.compiled and pool.member(placement.member).may_be_compiled
 

@@ -15,7 +15,7 @@ from coe.members.preprocessing import Step
 from coe.serving.watchdog import Watchdog
 
 if TYPE_CHECKING:
-    from coe.members.devices.own_stream import OwnStream
+    from coe.members.engines.own_stream import OwnStream
 
 
 class LoadedModel(NamedTuple):

@@ -199,7 +199,7 @@ def _load_model(
 
     # Streams come with the graphs, because eager kernels are launched too slowly to overlap much.
     if is_fused and member.may_use_cuda_graphs and member.runs_in_torch(runner.inner.variant):
-        from coe.members.devices.own_stream import OwnStream  # imports torch
+        from coe.members.engines.own_stream import OwnStream  # imports torch
 
         return model._replace(stream=OwnStream())
     return model

@@ -12,12 +12,13 @@ import coe
 from coe.cost.capacity import service_s
 from coe.cost.shared_replicas import replica_profile
 from coe.errors import Unavailable
+from coe.members.devices.torch_device import stop_compiling
 from coe.members.profiling.compilation import is_faster
 from coe.members.shorthand import member_from
 from coe.serving import fused_timing
 from coe.serving.cluster import profile as profiler
 from coe.serving.fused_timing import trial_placement
-from coe.serving.model_loading import loaded, stop_compiling
+from coe.serving.model_loading import loaded
 from coe.types import BatchTiming, Pool
 from tests.gpu.gpu_case import ITEMS, pool_of, project
 from tests.gpu.test_runners_on_a_gpu import IS_REAL, WHOLE, gpu  # noqa: F401

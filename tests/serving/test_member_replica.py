@@ -1,6 +1,7 @@
 """A model's replica in this process: only its IDs stand in for Ray."""
 
 import asyncio
+import sys
 import threading
 from types import SimpleNamespace
 from unittest import mock
@@ -135,7 +136,8 @@ def test_a_compiled_model_stops_compiling_before_the_first_query(start, monkeypa
     taken = []
     monkeypatch.setattr("coe.members.interface.Runner.variant", Variant(engine=engine))
     monkeypatch.setattr(member, "calibrate", lambda *_: taken.append("timed"))
-    monkeypatch.setattr(member, "stop_compiling", lambda: taken.append("stopped"))
+    torch_device = SimpleNamespace(stop_compiling=lambda: taken.append("stopped"))  # so that no torch is needed
+    monkeypatch.setitem(sys.modules, "coe.members.devices.torch_device", torch_device)
 
     start()
 

@@ -69,6 +69,11 @@ def peak_gib() -> float:
     return float(torch.cuda.max_memory_reserved()) / GIB
 
 
+def stop_compiling() -> None:
+    """From now on, run eagerly any input that no compiled code covers, so that no query waits for a compiler."""
+    torch.compiler.set_stance("eager_on_recompile")
+
+
 def use_exact_float32() -> None:
     """Turn off TF32, which rounds float32 operands to 10 bits. No certificate has seen that."""
     torch.set_float32_matmul_precision("highest")

@@ -16,4 +16,5 @@ in_torch         eager and compiled torch, which uses:
 packed           texts that are joined without padding, which uses:
     packed_attention attention within each of them
 exported         ONNX Runtime and OpenVINO
+own_stream       a CUDA stream for each model of a shared replica
 """
