@@ -1,4 +1,4 @@
-# Written by coe from plan 6fa0d9a9e43a (digits): network and permissions for the cluster's nodes
+# Written by coe from plan a3bf3282b1d6 (digits): network and permissions for the cluster's nodes
 Parameters:
   From:
     Type: String

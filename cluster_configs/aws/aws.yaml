@@ -1,4 +1,4 @@
-# Written by coe from plan 6fa0d9a9e43a (digits): Ray cluster launcher config for ray up
+# Written by coe from plan a3bf3282b1d6 (digits): Ray cluster launcher config for ray up
 # Rents 1 x g4dn.xlarge, 1 x g6.xlarge: $1.331 per hour, excluding disks and network traffic.
 # Prices: AWS us-east-1 on-demand list (github.com/aws/karpenter-provider-aws@1d92708, zz_generated.pricing_aws.go) (2026-07-20)
 # Run these commands in this folder, which is copied to every node:

@@ -1,4 +1,4 @@
-# Written by coe from plan 6fa0d9a9e43a (digits): limits on evictions
+# Written by coe from plan a3bf3282b1d6 (digits): limits on evictions
 # Drains take one pod at a time.
 # Evicting the head interrupts the service; set service.kubernetes.protect_head to forbid it.
 apiVersion: policy/v1

@@ -1,4 +1,4 @@
-# Written by coe from plan 6fa0d9a9e43a (digits): entry point for kubectl apply -k .
+# Written by coe from plan a3bf3282b1d6 (digits): entry point for kubectl apply -k .
 apiVersion: kustomize.config.k8s.io/v1beta1
 kind: Kustomization
 resources:

@@ -1,4 +1,4 @@
-# Written by coe from plan 6fa0d9a9e43a (digits): the fields of a RayService that overlays must change
+# Written by coe from plan a3bf3282b1d6 (digits): the fields of a RayService that overlays must change
 nameReference:
 - kind: Secret
   fieldSpecs:

@@ -1,4 +1,4 @@
-# Written by coe from plan 6fa0d9a9e43a (digits): a RayService for KubeRay 1.5.1 or newer
+# Written by coe from plan a3bf3282b1d6 (digits): a RayService for KubeRay 1.5.1 or newer
 # Rents 1 x g4dn.xlarge, 1 x g6.xlarge: $1.331 per hour, excluding disks and network traffic.
 # Prices: AWS us-east-1 on-demand list (github.com/aws/karpenter-provider-aws@1d92708, zz_generated.pricing_aws.go) (2026-07-20)
 # Deploy it with this command, which also creates the Secret digits-tokens and a disruption budget:
@@ -74,13 +74,17 @@ spec:
                 kind: looks
                 version: 1
                 questions: [afdd6f4f8b1a84b8]
+              precisions:
+                conv: float16
+                large: float16
+                recurrent: float16
             compared:
               reference: large
               accuracy: 0.9859375
               reference_accuracy: 0.9921875
               answered_early: 0.8546875
-              cost_per_1k: 1.0865630937349687e-05
-              reference_cost_per_1k: 4.665814814814814e-05
+              cost_per_1k: 1.0117390696564258e-05
+              reference_cost_per_1k: 4.222626364503446e-05
               cost_unit: usd
             chosen_on: []
           workload:
@@ -135,7 +139,7 @@ spec:
               weights: logistic.skops
               options: {}
               description: ''
-              sha256: dc6936a592ebbd87ee775cb7ad460fc1a45b0ea64461ed95361e2e04b266d2bf
+              sha256: 2320945d5d22366220b6acbc3afb9e18e632349d26885488372b72dddda07f25
             - name: conv
               runner: torch
               model: models:conv
@@ -143,6 +147,7 @@ spec:
               options: {}
               description: ''
               sha256: 1c9caa8d33f61a4b57a3d174ca344748425518d99f2f6d25da679e3340c0317f
+              gpu_precision: float16
             - name: recurrent
               runner: torch
               model: models:recurrent
@@ -150,6 +155,7 @@ spec:
               options: {}
               description: ''
               sha256: 988e623dbab60745bb9a3a55e4ef51fc051929610ca9ff10730049bc89d38539
+              gpu_precision: float16
             - name: large
               runner: torch
               model: models:large
@@ -157,41 +163,36 @@ spec:
               options: {}
               description: ''
               sha256: ef09e7054577ca2835b27624edb6f46b06aab01178169ce37feac23b90b43ce1
+              gpu_precision: float16
           placements:
           - member: logistic
             node_type: g6.xlarge
             replicas: 1
             share: 1.0
-            batch_size: 1
+            batch_size: 64
             traffic: 1.0
-            expected_batch: 1.0
-            expected_busy_s: 0.00015000000000000001
-            full_batch_s: 0.00015000000000000001
-            utilisation: 0.009000000000000001
+            expected_batch: 1.3
+            expected_busy_s: 0.00011593406593406595
+            full_batch_s: 0.00030000000000000003
+            utilisation: 0.00028125000000000003
             on_vcpus: true
             price_factor: 0.08333333333333333
             memory_gib: 0.30001098308712243
           - member: conv
             node_type: g4dn.xlarge
             replicas: 1
-            share: 0.5
-            batch_size: 1
+            share: 1.0
+            batch_size: 64
             traffic: 1.0
-            expected_batch: 1.0
-            expected_busy_s: 0.004012
-            full_batch_s: 0.004012
-            utilisation: 0.24072
-            memory_gib: 1.5
-          - member: recurrent
-            node_type: g4dn.xlarge
-            replicas: 1
-            share: 0.5
-            batch_size: 1
-            traffic: 1.0
-            expected_batch: 1.0
-            expected_busy_s: 0.004028
-            full_batch_s: 0.004028
-            utilisation: 0.24168
+            expected_batch: 1.3
+            expected_busy_s: 0.0030925641025641025
+            full_batch_s: 0.00409
+            utilisation: 0.003834375
+            shared:
+            - member: conv
+              busy_share: 0.4989920286164378
+            - member: recurrent
+              busy_share: 0.5010079713835621
             memory_gib: 1.5
           - member: large
             node_type: g6.xlarge
@@ -200,9 +201,9 @@ spec:
             batch_size: 64
             traffic: 1.0
             expected_batch: 1.04359375
-            expected_busy_s: 0.0019689616046061
-            full_batch_s: 0.00434956916210712
-            utilisation: 0.0005925438458143976
+            expected_busy_s: 0.0019590857878948515
+            full_batch_s: 0.0039076491462964455
+            utilisation: 0.0005323408749105021
             price_factor: 0.75
             memory_gib: 1.5
           outages:
@@ -240,20 +241,23 @@ spec:
                   kind: looks
                   version: 1
                   questions: [afdd6f4f8b1a84b8]
+                precisions:
+                  conv: float16
+                  large: float16
+                  recurrent: float16
               chosen_on: []
             escalated: 0.1484375
             bottleneck: large
-            utilization: 0.0006052867242190082
+            utilization: 0.0005437890657687924
             fits: true
-          - without: [conv]
+          - without: [conv, recurrent]
             cascade:
               kind: cascade
               version: 1
               tiers:
-              - members: [logistic, recurrent]
-                rule: both
-                quorum: 2
-                threshold: 0.6395216956734657
+              - members: [logistic]
+                rule: score
+                threshold: 0.7711224853992462
                 carry: 0
                 dispatch: parallel
               - members: [large]
@@ -268,67 +272,30 @@ spec:
                 delta: 0.05
                 level: 0.034999999999999996
                 items: 640
-                losses: 5
+                losses: 8
                 gains: 0
-                upper_bound: 0.017313542062614193
+                upper_bound: 0.023541259765624996
                 method: Learn-then-Test in a fixed order, exact paired (Berger-Boos)
                 split: certification
-                data_fingerprint: e1b1eb7eb82eac088721f16ab1f5a9273b6a7342df0d325f3d28867c86ccc1c1
-                cascade_fingerprint: 4c981fde1c73c8e650f59e826d29e699ff4ad0e08f8e3808b1c043a825fb1a55
+                data_fingerprint: 7a65933381dd14b069c5c03225582fdf1846a18f240fccf57b816017f25b5beb
+                cascade_fingerprint: 3e8adff11009ea583617e9ab191ffbccc4babd37675244e28be38cedea8ccc46
                 looks:
                   kind: looks
                   version: 1
                   questions: [afdd6f4f8b1a84b8]
+                precisions:
+                  large: float16
               chosen_on: []
-            escalated: 0.1484375
+            escalated: 0.228125
             bottleneck: large
-            utilization: 0.0006052867242190082
-            fits: true
-          - without: [recurrent]
-            cascade:
-              kind: cascade
-              version: 1
-              tiers:
-              - members: [logistic, conv]
-                rule: both
-                quorum: 2
-                threshold: 0.5889953970909119
-                carry: 0
-                dispatch: parallel
-              - members: [large]
-                rule: vote
-                carry: 0
-                dispatch: parallel
-              temperatures: {}
-              certificate:
-                claim: excess
-                reference: large
-                epsilon: 0.025
-                delta: 0.05
-                level: 0.034999999999999996
-                items: 640
-                losses: 5
-                gains: 3
-                upper_bound: 0.0151458740234375
-                method: Learn-then-Test in a fixed order, exact paired (Berger-Boos)
-                split: certification
-                data_fingerprint: e50bad99cb80e0179beaa6f5be5c755841cefd60b92b8b4f5941c67ae849cc16
-                cascade_fingerprint: 796ce806f7776a0896570334e30f667f8ccb6cac2d30edb6faf70d6d9fe342c4
-                looks:
-                  kind: looks
-                  version: 1
-                  questions: [afdd6f4f8b1a84b8]
-              chosen_on: []
-            escalated: 0.159375
-            bottleneck: large
-            utilization: 0.0006498867986351458
+            utilization: 0.0008357179326551967
             fits: true
           router:
             node_type: g4dn.xlarge
             replicas: 1
-            utilisation: 0.04367090881868543
+            utilisation: 0.026132447280223896
             proxy_cores: 0.0048000000000000004
-            capacity_per_s: 1399.759016931057
+            capacity_per_s: 8871.360952034593
             vcpus: 1.0
           nodes:
           - node_type: g4dn.xlarge
@@ -371,36 +338,36 @@ spec:
             source: AWS us-east-1 on-demand list (github.com/aws/karpenter-provider-aws@1d92708, zz_generated.pricing_aws.go)
             date: '2026-07-20'
           apis: []
-          latency_bound_s: 0.06626541497264271
-          tier_latency_s: [0.032168, 0.034097414972642716]
+          latency_bound_s: 0.06398589487777867
+          tier_latency_s: [0.03254, 0.03144589487777867]
           cost:
-            usd_per_hour_usage: 0.13783673117646023
+            usd_per_hour_usage: 0.10837780009133426
             usd_per_hour_allocation: 1.3308
-            usd_per_1k_usage: 0.0006381330147058344
+            usd_per_1k_usage: 0.0005017490744969179
             usd_per_1k_allocation: 0.00616111111111111
-            usd_per_1k_correct_usage: 0.0006472347534258858
+            usd_per_1k_correct_usage: 0.0005089055589192194
             usd_per_1k_correct_allocation: 0.006248987497798907
           usage_lines:
           - name: 'tier 1: logistic on g6.xlarge'
-            quantity: 0.009000000000000001
+            quantity: 0.006956043956043957
             unit: busy device-h
             unit_price_usd: 0.06706666666666666
-            usd: 0.0006036
+            usd: 0.00046651868131868134
           - name: 'tier 1: conv on g4dn.xlarge'
-            quantity: 0.12036
+            quantity: 0.0925898901098901
             unit: busy device-h
             unit_price_usd: 0.526
-            usd: 0.06330936
+            usd: 0.0487022821978022
           - name: 'tier 1: recurrent on g4dn.xlarge'
-            quantity: 0.12084
+            quantity: 0.09296395604395605
             unit: busy device-h
             unit_price_usd: 0.526
-            usd: 0.06356184000000001
+            usd: 0.048899040879120885
           - name: 'tier 2: large on g6.xlarge'
-            quantity: 0.017166883990159434
+            quantity: 0.017080779213208237
             unit: busy device-h
             unit_price_usd: 0.6035999999999999
-            usd: 0.010361931176460233
+            usd: 0.01030995833309249
           allocation_lines:
           - name: 'nodes: g4dn.xlarge'
             quantity: 1.0
@@ -418,7 +385,7 @@ spec:
             bound_usd_per_hour: 1.3308
             candidates: 1
             message: 'Only what `placement` allows was considered. A SINGLE MODEL IS CHEAPER at this load: large, $0.526
-              per hour (usage cost $0.051) plus $0.021 for disks and addresses.'
+              per hour (usage cost $0.050) plus $0.021 for disks and addresses.'
           baseline:
             member: large
             node_type: g4dn.xlarge
@@ -431,8 +398,23 @@ spec:
               usd_per_1k_allocation: 0.002435185185185185
               usd_per_1k_correct_usage: 0.0002399231173026449
               usd_per_1k_correct_allocation: 0.002454359871682706
-            note: large alone costs $0.526 per hour (usage cost $0.051). By allocation cost, the cascade costs 153.0%
-              MORE; by usage cost, it costs 168.1% MORE. With disks and addresses, it costs 150.9% MORE.
+            note: large alone in float32 costs $0.526 per hour (usage cost $0.051). By allocation cost, the cascade
+              costs 153.0% MORE; by usage cost, it costs 110.8% MORE. With disks and addresses, it costs 150.9% MORE.
+            engine: float32
+          cheapest_single:
+            member: large
+            node_type: g4dn.xlarge
+            nodes: 1
+            accuracy: 0.9921875
+            cost:
+              usd_per_hour_usage: 0.05016527005678224
+              usd_per_hour_allocation: 0.526
+              usd_per_1k_usage: 0.0002322466206332511
+              usd_per_1k_allocation: 0.002435185185185185
+              usd_per_1k_correct_usage: 0.0002340753341815444
+              usd_per_1k_correct_allocation: 0.002454359871682706
+            note: large alone costs $0.526 per hour (usage cost $0.050). By allocation cost, the cascade costs 153.0%
+              MORE; by usage cost, it costs 116.0% MORE. With disks and addresses, it costs 150.9% MORE.
           saving_steps:
           - source: cascade
             change: logistic + conv + recurrent, then large
@@ -477,57 +459,50 @@ spec:
           tried:
           - name: logistic
             accuracy: 0.8935064935064935
-            usd_per_1k: 2.213541666666666e-07
+            usd_per_1k: 2.1598087098087104e-06
             is_single: true
             is_chosen: false
           - name: conv
             accuracy: 0.9272727272727272
-            usd_per_1k: 8.632812500000001e-07
+            usd_per_1k: 0.0002254735286935287
             is_single: true
             is_chosen: false
           - name: recurrent
             accuracy: 0.9246753246753247
-            usd_per_1k: 1.903645833333333e-06
+            usd_per_1k: 0.0002263844485144485
+            is_single: true
+            is_chosen: false
+          - name: large
+            accuracy: 0.9844155844155844
+            usd_per_1k: 0.00023804871794871798
             is_single: true
             is_chosen: false
           - name: logistic + conv + recurrent, then large
             accuracy: 0.9818181818181818
-            usd_per_1k: 1.0865630937349687e-05
+            usd_per_1k: 0.0005017490744969179
             is_single: false
             is_chosen: true
-          - name: large
-            accuracy: 0.9844155844155844
-            usd_per_1k: 4.665814814814814e-05
-            is_single: true
-            is_chosen: false
           profile_origins:
             logistic@g6.xlarge: estimated within a factor of 1.5, timed on one core of coe.yaml's machine; one CPU-g6.xlarge
               counts as 0.667 such cores
-            conv@g4dn.xlarge: estimated within a factor of 3, timed on one core of coe.yaml's machine; one T4 counts
-              as 50 such cores and 2 ms per call
-            recurrent@g4dn.xlarge: estimated within a factor of 3, timed on one core of coe.yaml's machine; one T4 counts
-              as 50 such cores and 2 ms per call
+            conv+recurrent@g4dn.xlarge: estimated within a factor of 3, timed on one core of coe.yaml's machine; one
+              T4 counts as 50 such cores and 2 ms per call; summed over 2 models, with each preprocessing step once
             large@g6.xlarge: estimated within a factor of 3, timed on one core of coe.yaml's machine; one L4 counts
-              as 93.6 such cores and 2 ms per call
+              as 115 such cores and 2 ms per call
           batch_curves:
           - deployment: logistic@g6.xlarge
-            batch_sizes: [1.0]
-            busy_s: [0.00015]
+            batch_sizes: [1.0, 64.0]
+            busy_s: [0.00015, 0.0003]
             max_busy_s: []
             is_baseline: false
-          - deployment: conv@g4dn.xlarge
-            batch_sizes: [1.0]
-            busy_s: [0.004012]
-            max_busy_s: []
-            is_baseline: false
-          - deployment: recurrent@g4dn.xlarge
-            batch_sizes: [1.0]
-            busy_s: [0.004028]
+          - deployment: conv+recurrent@g4dn.xlarge
+            batch_sizes: [1.0, 64.0]
+            busy_s: [0.00402, 0.00409]
             max_busy_s: []
             is_baseline: false
           - deployment: large@g6.xlarge
             batch_sizes: [1.0, 4.0, 64.0]
-            busy_s: [0.002053, 0.00215, 0.00435]
+            busy_s: [0.002043, 0.002121, 0.003908]
             max_busy_s: []
             is_baseline: false
           answer_profile:
@@ -624,15 +599,17 @@ spec:
               share: 0.6375
               low: 0.55975
               high: 0.71559
-          simulated: 'in simulation, the plan meets its latency SLO of 0.7 s: 0.0217 s, with one deployment busy for
-            27% of the time'
+          simulated: 'in simulation, the plan meets its latency SLO of 0.7 s: 0.0214 s, with one deployment busy for
+            21% of the time'
           inputs:
-            models: b43c90d5cafae76615fc8f3fde6d4b5311a0ae3152b6449bf31b412e4e4f3068
-            cascades: 1bf85adaa233fdb930eec7e59303815679d2775269cb0d34f94781b9ca69db4b
-            profiles.yaml: da6966d146d3e98f31c2ea2dbf36876d1dc008ff68d8df06ca1852ce49a67240
-            predictions.npz: 7fe456ae1bca2b32942a739e569d4fc9906a90243db7a276d5f8c5a7b264642e
+            models: ca4da3123c3ec8aca3392e5e6cef27bcfd46ead81338fc7745b52b3460568ce1
+            cascades: 9a459f64b415b8b5461709ca5d048e05992ef9f59d859f1a48feda5e722701c4
+            profiles.yaml: 6c8e9aa915584257cfeb98d64c4d89adf2948c19f1f5068f92897a0332338ae1
+            predictions.npz: 47ee189f8633619f18e06548f09d6cae84dd11dedd319ac6e236a395e5c523da
             prices: 7d900d0ee47e1cfffb58ab9817678f2e58424c1f897e99684f8219cc69a7b050
             promise: e1a73e91de25564fadbdb17813ffb7c402bcfaee227991a669489c363cf906b7
+            half-profiles.yaml: 6c8e9aa915584257cfeb98d64c4d89adf2948c19f1f5068f92897a0332338ae1
+            timings of the baseline: 1a1566e1915a93b67f250b585dc6b02d7573f274eaf3871c53127c16c5b7836d
             placement: e849ff4a0b50207c0027f0d79f77342a552f6a13f43690d7cc6450d35c5ca3f9
         ledger_dir: ~/.coe/digits/ledger
         ledger:
@@ -682,11 +659,11 @@ spec:
             coe.dev/service: digits
             coe.dev/rayservice: digits
             coe_project: digits
-            coe.dev/revision: rd47178176bb8
+            coe.dev/revision: r47ba59b8e583
         spec:
           containers:
           - name: ray-head
-            image: coe-digits:65cd1732f668
+            image: coe-digits:2631ff4e4d56
             env:
             - name: RAY_SERVE_THROUGHPUT_OPTIMIZED
               value: '1'
@@ -779,7 +756,7 @@ spec:
         spec:
           containers:
           - name: ray-worker
-            image: coe-digits:65cd1732f668
+            image: coe-digits:2631ff4e4d56
             env:
             - name: RAY_SERVE_THROUGHPUT_OPTIMIZED
               value: '1'

@@ -1,4 +1,4 @@
-# Written by coe from plan 6fa0d9a9e43a (digits): settings for coe report in this folder
+# Written by coe from plan a3bf3282b1d6 (digits): settings for coe report in this folder
 name: digits
 models:
   logistic: deployed

@@ -1,4 +1,4 @@
-# Written by coe from plan 218d9bcbd914 (digits): limits on evictions
+# Written by coe from plan bf4c1f801baa (digits): limits on evictions
 # Drains take one pod at a time.
 # Evicting the head interrupts the service; set service.kubernetes.protect_head to forbid it.
 apiVersion: policy/v1

@@ -1,4 +1,4 @@
-# Written by coe from plan 218d9bcbd914 (digits): network and permissions for the cluster's nodes
+# Written by coe from plan bf4c1f801baa (digits): network and permissions for the cluster's nodes
 set -eu
 project=$1 from=$2
 run() { gcloud --quiet --project="$project" "$@"; }

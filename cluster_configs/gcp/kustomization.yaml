@@ -1,4 +1,4 @@
-# Written by coe from plan 218d9bcbd914 (digits): entry point for kubectl apply -k .
+# Written by coe from plan bf4c1f801baa (digits): entry point for kubectl apply -k .
 apiVersion: kustomize.config.k8s.io/v1beta1
 kind: Kustomization
 resources:

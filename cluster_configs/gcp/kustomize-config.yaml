@@ -1,4 +1,4 @@
-# Written by coe from plan 218d9bcbd914 (digits): the fields of a RayService that overlays must change
+# Written by coe from plan bf4c1f801baa (digits): the fields of a RayService that overlays must change
 nameReference:
 - kind: Secret
   fieldSpecs:

@@ -1,4 +1,4 @@
-# Written by coe from plan 218d9bcbd914 (digits): settings for coe report in this folder
+# Written by coe from plan bf4c1f801baa (digits): settings for coe report in this folder
 name: digits
 models:
   logistic: deployed

@@ -121,8 +121,8 @@ class Place(FrozenModel):
     batch_size: PositiveCount | None = None
     """Maximum batch size, shared by all models of a tier."""
     shared: bool | None = None
-    """Whether the models of a tier with this same entry share replicas and preprocessing. By default the planner
-    chooses, unless the entry sets `replicas`, `nodes` or `share`.
+    """Whether the models of a tier with this same entry share replicas and any preprocessing. By default the
+    planner chooses, unless the entry sets `replicas`, `nodes` or `share`.
     """
     overflow: bool = False
     """With autoscaling, these replicas run only while the load exceeds what the model's other entries can take."""

@@ -119,8 +119,9 @@ def test_the_example_is_built_deployed_and_reported(tmp_path):
     assert [str(reply["digit"]) for reply in replies] == project.predict(rows).tolist()
     assert {reply["tier"] for reply in replies} == {1, 2}
 
-    for name, gpu in {"first@g4dn.xlarge": "T4", "second@g4dn.xlarge": "T4", "large@g6.xlarge": "L4"}.items():
-        options = application["deployments"][name]["deployment_config"]["ray_actor_options"]
+    deployments = {name: placement.deployment for placement in project.plan().placements for name in placement.members}
+    for name, gpu in {"first": "T4", "second": "T4", "large": "L4"}.items():
+        options = application["deployments"][deployments[name]]["deployment_config"]["ray_actor_options"]
         assert options["label_selector"] == {"ray.io/accelerator-type": f"in({gpu})"}
 
     assert "is bound inside the application app1" in " ".join(replacing.stderr.split())

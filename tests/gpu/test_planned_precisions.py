@@ -87,7 +87,8 @@ def test_a_written_cascade_keeps_its_names_and_a_pin_holds(tmp_path):
 
     assert served(plan) == {"first": "float16", "second": None, "net": "float16"}
     assert plan.cascade.certificate.precisions == {"first": "float16", "net": "float16"}
-    assert sorted(placement.member for placement in plan.all_placements) == sorted(models), "audits add no replica"
+    placed = [name for placement in plan.all_placements for name in placement.members]
+    assert sorted(placed) == sorted(models), "audits add no replica"
     assert plan.cascade.certificate.reference == "net"
 
 
