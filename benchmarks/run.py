@@ -83,6 +83,8 @@ PACKAGES: Mapping[str, tuple[str, ...]] = {
     "learning_curves": ("onnxruntime", "tokenizers"),
     "llm_placement": ("pulp",),
     "network_speed": ("timm", "transformers"),
+    "packed_texts": ("transformers",),
+    "text_host_time": ("transformers",),
     "node_loss": ("sentence_transformers",),
     "placement": ("pulp",),
     "preprocessing": ("timm", "transformers"),

@@ -122,10 +122,10 @@ def test_a_gpu_answers_joined_texts_as_each_alone_with_and_without_graphs(family
     assert eager_passes == [1]
 
 
-def test_a_students_encoder_gives_the_mean_of_each_text(tmp_path, request):
+def test_a_students_encoder_gives_the_mean_of_each_text_with_its_token_types(tmp_path, request):
     model, tokenizer = tiny_models.saved(tmp_path / "m", num_hidden_layers=2, max_position_embeddings=LIMIT)
-    inputs = dict(tokenizer(TEXTS, padding=True, padding_side="right", truncation=True, max_length=LIMIT))
-    inputs = {name: np.array(values) for name, values in inputs.items()}
+    pairs = tokenizer(TEXTS, TEXTS[::-1], padding=True, padding_side="right", truncation=True, max_length=LIMIT)
+    inputs = {name: np.array(values) for name, values in pairs.items()}
     expected = in_torch(mean_pooled(model.bert)).run(inputs)
 
     request.getfixturevalue("gpu")

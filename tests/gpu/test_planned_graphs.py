@@ -9,11 +9,11 @@ import coe
 from coe.cost import accelerators, gpu_time
 from coe.cost.estimate import CoreTimes, estimated, speed_of
 from coe.cost.machines import offers
-from coe.members.hub.lengths import bucket_groups
+from coe.members.hub.lengths import MAX_PADDED_TOKENS, bucket_groups, packed_groups
 from coe.members.profiling import estimate
 from coe.members.runners.torch_runner import TorchRunner
 from coe.project.stages import cpu_timer
-from coe.types.shapes import Buckets, GraphUse, PassCosts, Shape
+from coe.types.shapes import Buckets, GraphUse, PassCosts, Shape, packed_shape
 from coe.types.variants import Variant
 from tests.gpu.gpu_case import project
 
@@ -35,6 +35,52 @@ def test_graphs_shorten_small_batches_pad_them_and_take_memory():
     assert captured[10].latency_p50_s == captured[16].latency_p50_s
     assert captured[64].latency_p50_s == eager[64].latency_p50_s, "its kernels take longer than their launches"
     assert all(captured[size].memory_gib > eager[size].memory_gib for size in (1, 16, 64))
+
+
+def packed(times, share=1.0, buckets=None):
+    """The times of texts with 32 tokens, which padding would double."""
+    sizes = (1, 2, 4, 8, 16, 32, 64, 128, 256)
+    passes = {size: (packed_shape(np.full(size, 32)),) for size in sizes}
+    use = GraphUse(buckets=buckets or Buckets.for_packed_texts(), item_size=32, passes=passes, packed_share=share)
+    return times.model_copy(update={"graphs": use, "gpu_passes": {size: (2.0 * size,) for size in sizes}})
+
+
+@pytest.mark.parametrize("buckets", [None, Buckets(rows=(2048,), tokens=(8,))], ids=["graphs", "none is kept"])
+def test_packed_texts_are_planned_without_their_padding_and_the_last_layer(buckets):
+    whole, shortened = (on_a_t4(packed(EAGER, share, buckets))[64].latency_p50_s for share in (1.0, 0.75))
+
+    assert whole == pytest.approx(on_a_t4(EAGER)[64].latency_p50_s)
+    assert shortened < 0.8 * whole
+
+
+def test_the_baseline_a_compiled_model_and_another_makers_gpu_keep_their_padding():
+    times = packed(EAGER)
+
+    assert on_a_t4(times.as_run_today())[64].latency_p50_s > 1.8 * on_a_t4(times)[64].latency_p50_s
+    assert times.on(accelerators.find("T4")).graphs.is_packed
+    assert times.on(accelerators.find("MI300X")).graphs is None
+    assert times.model_copy(update={"engine": "compile"}).on(accelerators.find("T4")).graphs is None
+
+
+@pytest.mark.parametrize("seed", range(5))
+def test_joined_texts_take_few_passes_within_their_limits_and_little_padding(seed):
+    lengths = np.random.default_rng(seed).lognormal(3, 0.7, 2000).astype(int) + 2
+    lengths[0] = 5000
+    buckets = Buckets.for_packed_texts()
+
+    passes = [lengths[rows] for rows in packed_groups(lengths, 4096)]
+    shapes = [buckets.shape_for(*packed_shape(own)) for own in passes]
+
+    assert sorted(np.concatenate(passes)) == sorted(lengths)
+    assert all(len(own) == 1 or own.sum() <= 4096 for own in passes)
+    assert len(passes) <= lengths.sum() // 4096 + 1
+    assert sum(shape.size for shape in shapes) < 1.1 * lengths.sum()
+
+
+def test_one_long_text_does_not_widen_the_arrays_of_many_short_ones():
+    lengths = np.array([*[5] * 2000, 8000])
+
+    assert max(len(rows) * lengths[rows].max() for rows in packed_groups(lengths, 32_768)) <= MAX_PADDED_TOKENS
 
 
 def test_a_faster_gpu_has_larger_buckets():

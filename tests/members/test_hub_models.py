@@ -238,7 +238,7 @@ def test_a_fast_engine_with_other_outputs_is_not_taken(tmp_path: Path, monkeypat
     monkeypatch.setattr(choice, "_of_graph", lambda *_: wrong)
     monkeypatch.setattr(choice, "EXPORTED_BYTES", range(2**31))
     saved(tmp_path / "m")
-    assert "(in torch)" in loaded(tmp_path, "m").compare()
+    assert "(in torch" in loaded(tmp_path, "m").compare()
     with pytest.raises(InvalidInput, match="cannot run with `engine: onnxruntime`, got its outputs"):
         loaded(tmp_path, {"transformers": "m", "engine": "onnxruntime"})
 

@@ -55,7 +55,8 @@ class PackedEngine(TorchEngine):
         return partial(self.padded.without_overflows, padded, lambda: collect()[: padded.rows])
 
     def _capture_obstacle(self, buckets: Buckets, examples: Examples) -> str:
-        """The rehearsal needs independent rows, and all packed families pass it."""
+        """The rehearsal needs independent rows, so a plan runs it on the padded network."""
+        del buckets, examples
         return ""
 
 

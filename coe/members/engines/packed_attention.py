@@ -58,9 +58,11 @@ class Layout:
             return torch.ops.coe.tiled_attention(query, key, value, *self._tiles, scale)
 
         # The tiled kernel has no such window. Blocks of queries read their neighborhoods instead, under a mask.
-        blocks = [_in_blocks(tensor[0], margin) for tensor, margin in ((query, 0), (key, reach), (value, reach))]
-        by_head = [block.transpose(2, 3).contiguous() for block in blocks]
-        output = functional.scaled_dot_product_attention(*by_head, attn_mask=self._band_mask(reach), scale=scale)
+        queries, keys, values = (
+            _in_blocks(tensor[0], margin).transpose(2, 3).contiguous()
+            for tensor, margin in ((query, 0), (key, reach), (value, reach))
+        )
+        output = functional.scaled_dot_product_attention(queries, keys, values, self._band_mask(reach), scale=scale)
         return output.transpose(1, 2).flatten(0, 1)[None, : self._n_tokens]
 
     @cached_property
@@ -96,8 +98,9 @@ def _attend_on_cpu(
     bounds = tile_starts.tolist()
     for start, end, first, length in zip(bounds, bounds[1:], text_starts.tolist(), text_lengths.tolist(), strict=False):
         if end > start:
-            text = (tensor.narrow(2, first, length) for tensor in (keys, values))
-            tile = functional.scaled_dot_product_attention(queries[:, :, start:end], *text, scale=scale)
+            text_keys, text_values = (tensor.narrow(2, first, length) for tensor in (keys, values))
+            tile_queries = queries[:, :, start:end]
+            tile = functional.scaled_dot_product_attention(tile_queries, text_keys, text_values, scale=scale)
             output[:, start:end] = tile.transpose(1, 2)
     return output
 

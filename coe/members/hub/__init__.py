@@ -14,7 +14,7 @@ language_model  the task of a prompted language model, which uses:
     label_tree                scores from the probabilities of these tokens
     label_likelihood          the passes through the model; shared_prefix has those of most decoders
     reply_check               the comparison with generated replies
-ascii_words  a shortcut through BERT's tokenizer
 lengths     texts in groups of similar length
 packed_encoder  an encoder on joined texts
+packed_passes   its comparison with the padded pass, its CUDA graphs, and its passes in a plan
 """

@@ -5,6 +5,7 @@ from __future__ import annotations
 import re
 from collections.abc import Mapping, Sequence
 from dataclasses import dataclass
+from functools import cached_property
 from typing import Any
 
 import numpy as np
@@ -67,11 +68,19 @@ class ClassMap:
         names = (*self.classes, *self.others)
         return tuple(names[column] for column in self.columns)
 
+    @cached_property
+    def _is_in_order(self) -> bool:
+        """Whether the outputs are the classes, in their order."""
+        return np.array_equal(self.columns, np.arange(len(self.classes)))
+
     def probabilities(self, scores: Probabilities) -> Probabilities:
         """(items, classes) from (items, outputs). Outputs of one class are added, and the highest output stays the answer.
 
         The model abstains where that is one of `others`.
         """
+        if self._is_in_order:
+            return scores.astype(np.float32)
+
         known, best = len(self.classes), self.columns[scores.argmax(axis=1)]
         probs = np.zeros((len(scores), known + len(self.others)), dtype=np.float32)
         np.add.at(probs.T, self.columns, scores.T)

@@ -96,8 +96,8 @@ def _attend(
     **_: Any,
 ) -> tuple[Any, None]:
     reach = None if sliding_window is None else sliding_window - 1  # the window counts the token itself
-    by_token = (tensor.transpose(1, 2) for tensor in (query, key, value))
-    return _layout.get().attend(*by_token, scale=scaling, reach=reach), None
+    query, key, value = (tensor.transpose(1, 2) for tensor in (query, key, value))
+    return _layout.get().attend(query, key, value, scaling, reach), None
 
 
 transformers.AttentionInterface.register(_ATTENTION, _attend)

@@ -16,10 +16,9 @@ from numpy.typing import NDArray
 from coe.errors import Remedy
 from coe.io.data.labels import listed, softmax
 from coe.io.storage.proposed_keys import ModelKeys
-from coe.members.devices import torch_work
 from coe.members.devices.assignment import is_out_of_memory
 from coe.members.engines.base import Engine, Inputs, Network, Outputs, are_equal, tolerance
-from coe.members.engines.cuda_graphs import FLOAT32_TOLERANCE, CudaGraphs
+from coe.members.engines.cuda_graphs import CudaGraphs
 from coe.members.engines.exported import HostEngine
 from coe.members.engines.host_inputs import HostInputs
 from coe.members.engines.in_torch import TorchEngine, in_torch
@@ -29,14 +28,15 @@ from coe.members.hub import checkpoint
 from coe.members.hub.classes import ClassMap, class_words
 from coe.members.hub.lengths import bucket_groups, groups, packed_groups, padded_passes, typical_lengths
 from coe.members.hub.packed_encoder import PackedEncoder, is_packable, packed_classifier
-from coe.members.hub.source import Source, in_a_line
+from coe.members.hub.packed_passes import CannotPack, capture_graphs, describe_passes, verified_engine
+from coe.members.hub.source import Source
 from coe.members.hub.tasks import Task
 from coe.members.hub.tokenizing import MAX_WINDOWS, Sequences, TextCapacity, TextEncoder, TokenRow
 from coe.members.interface import BatchReply
 from coe.members.label_scores import sigmoid_scores
 from coe.members.preprocessing import Step
 from coe.types import IntArray, Pool, Probabilities
-from coe.types.shapes import MAX_BUCKET_SIZE, Buckets, GraphUse, PassCosts, Shape, packed_shape
+from coe.types.shapes import Buckets, GraphUse, PassCosts, Shape
 from coe.types.variants import PACKING_BY_DEFAULT
 
 log = logging.getLogger("coe.member")
@@ -51,8 +51,8 @@ BERT_WIDTH = 768
 MAX_TOKENS = {"cpu": 1024, "cuda": 32_768}
 WARM_UP_TOKENS = 512
 """The longest text of a warm-up, unless `max_length` is set. A whole context may not fit, and may never be needed."""
-COUNTED_ROWS = 4
 SENTENCE = "the film was not very good and my card has still not come after a week of waiting"
+LONG_TEXT = " ".join([SENTENCE] * 16)
 _USE_REJECT = "write `long_texts: reject`"
 
 
@@ -218,7 +218,7 @@ class Texts(Task):
         engine, device = self.engine, self.device
         output = engine.run(self._padded(self._rows(self.made_up())[:1]))
 
-        packed = self._packed_engine(self._loaded_network) if self._loaded_network and self._packs_on_gpu else None
+        packed = self._packed_engine() if self._packs_on_gpu else None
         buckets = Buckets.for_packed_texts()
 
         def repeat_output(inputs: Inputs) -> NDArray[np.float32]:
@@ -267,7 +267,7 @@ class Texts(Task):
 
     def _probes(self) -> list[Inputs]:
         few = self._rows(self.made_up())
-        long = self._rows([" ".join([SENTENCE] * 16)])
+        long = self._rows([LONG_TEXT])
         return [self._padded([few[0], few[1], few[-1]]), self._padded(few[:1]), self._padded(long[:1])]
 
     def _rows(self, items: Sequence[Any]) -> list[TokenRow]:
@@ -276,9 +276,12 @@ class Texts(Task):
     # --- Packing ------------------------------------------------------------------------------------------------------
 
     def _choose_engine(self, network: Network, packed: Callable[[], Engine] | None = None) -> Engine:
-        if self._packs_on_gpu and self.device == "cuda" and (engine := self._verified_packed_engine(network)):
-            return engine
-        return super()._choose_engine(network, partial(self._packed_engine, network) if self._is_packable else packed)
+        if self.device == "cuda" and self._packs_on_gpu:
+            try:
+                return self._verified_packed_engine()
+            except CannotPack as reason:
+                self._packing_failure = str(reason)
+        return super()._choose_engine(network, self._packed_engine if self._is_packable else packed)
 
     @property
     def _is_packable(self) -> bool:
@@ -287,7 +290,7 @@ class Texts(Task):
 
     @property
     def _packs_on_gpu(self) -> bool:
-        """Whether a GPU joins the texts. The kernel of ROCm takes no tiles."""
+        """Whether a GPU joins the texts. Only CUDA's kernel is known to take tiles."""
         is_default = self.wanted_engine == "fastest" and PACKING_BY_DEFAULT and self.source.member.may_use_cuda_graphs
         is_wanted = is_default or self.source.options.engine == "cuda_graphs"
         return is_wanted and self.target.variant.engine == "torch" and not torch.version.hip and self._is_packable
@@ -295,55 +298,12 @@ class Texts(Task):
     def _packed_network(self, model: Any) -> PackedEncoder:
         return packed_classifier(model)
 
-    def _packed_engine(self, network: Network) -> PackedEngine:
-        return PackedEngine(self._packed_network(network.model), in_torch(network))
+    def _packed_engine(self) -> PackedEngine:
+        assert self._loaded_network is not None
+        return PackedEngine(self._packed_network(self._loaded_network.model), in_torch(self._loaded_network))
 
-    def _verified_packed_engine(self, network: Network) -> PackedEngine | None:
-        """Return the packed engine if its outputs are those of the padded pass. Otherwise note the reason."""
-        inputs = self._padded(self._rows([*self.made_up(), " ".join([SENTENCE] * 16)]))
-        try:
-            engine = self._packed_engine(network)
-            found = engine.launch(inputs).result()
-            expected = in_torch(network).launch(inputs).result()
-        except Exception as error:  # another version of transformers may arrange its layers differently
-            self._packing_failure = f"its texts cannot be packed ({in_a_line(error)})"
-            return None
-
-        # The padded pass replaces outputs that are not finite, which must not hide a wrong kernel.
-        is_repaired = not set(found.overflowed) <= set(expected.overflowed)
-        if is_repaired or not are_equal(found.values, expected.values, max(FLOAT32_TOLERANCE, tolerance(self.dtype))):
-            self._packing_failure = "packing its texts changes its outputs"
-            return None
-        return engine
-
-    def _packed_use(self, engine: PackedEngine, items: Sequence[Any], batch_sizes: Sequence[int]) -> GraphUse:
-        sample = self._sequence_lengths(items)
-
-        def shapes(batch_size: int) -> tuple[Shape, ...]:
-            lengths = typical_lengths(sample, batch_size)
-            return tuple(packed_shape(lengths[rows]) for rows in packed_groups(lengths, self._max_pass_tokens["cuda"]))
-
-        # Without padding on either side, the counts differ by the last layer and by the blocks of local attention.
-        inputs = self._padded(self._random_rows(np.full(COUNTED_ROWS, round(sample[sample > 0].mean())), seed=0))
-        packed, padded = (
-            torch_work.counted(each.module, partial(each.run, inputs), COUNTED_ROWS) for each in (engine, engine.padded)
-        )
-        return GraphUse(
-            buckets=Buckets.for_packed_texts(),
-            item_size=float(sample.sum() / len(sample)),
-            passes={size: shapes(size) for size in batch_sizes},
-            packed_share=packed.flops / padded.flops,
-        )
-
-    def _packed_example(self, engine: PackedEngine, buckets: Buckets, shape: Shape, seed: int) -> HostInputs:
-        """Return joined texts of random lengths in the bucket of a shape. For an odd seed, half of it is padding."""
-        bucket = buckets.shape_for(*shape)
-        assert bucket is not None
-
-        lengths = np.random.default_rng(seed).integers(1, min(self.token_limit, WARM_UP_TOKENS) + 1, bucket.rows // 4)
-        ends = np.unique(lengths.cumsum().clip(max=bucket.size // (1 + seed % 2)))
-        inputs = self._padded(self._random_rows(np.diff(ends, prepend=0), seed))
-        return HostInputs.of(engine.joined(inputs, buckets.model_copy(update={"rows": (bucket.rows,)})))
+    def _verified_packed_engine(self) -> PackedEngine:
+        return verified_engine(self._packed_engine, self._padded(self._rows([*self.made_up(), LONG_TEXT])))
 
     # --- CUDA graphs --------------------------------------------------------------------------------------------------
 
@@ -355,12 +315,9 @@ class Texts(Task):
         """Capture the graphs for batches up to a size. See `Runner.optimize`."""
         if self._packing_failure:
             return self._packing_failure
-        if not isinstance(self.engine, PackedEngine):
-            return super().optimize(batch_size)
-
-        largest = packed_shape(np.full(self._max_rows(batch_size), min(self.token_limit, MAX_BUCKET_SIZE)))
-        buckets = Buckets.for_packed_texts().up_to(rows=largest.rows)
-        return self.engine.optimize(buckets, partial(self._packed_example, self.engine, buckets))
+        if isinstance(self.engine, PackedEngine):
+            return capture_graphs(self.engine, Shape(self._max_rows(batch_size), self.token_limit), self._random_texts)
+        return super().optimize(batch_size)
 
     def _known_obstacle(self) -> str:
         if self.config.is_encoder_decoder:
@@ -377,29 +334,30 @@ class Texts(Task):
         """Return rows of random words. For an odd seed they have random lengths, and otherwise they fill the shape."""
         random = np.random.default_rng(seed)
         lengths = random.integers(1, shape.tokens, shape.rows) if seed % 2 else np.full(shape.rows, shape.tokens)
-        return HostInputs.of(self._padded(self._random_rows(lengths, seed), shape.tokens))
+        return HostInputs.of(self._random_texts(lengths, seed, shape.tokens))
 
-    def _random_rows(self, lengths: IntArray, seed: int) -> list[TokenRow]:
+    def _random_texts(self, lengths: IntArray, seed: int, width: int | None = None) -> Inputs:
         sentence = self._rows([SENTENCE])[0]
         row = {name: np.resize(values, lengths.max()).tolist() for name, values in sentence.items()}
 
         words = np.random.default_rng(seed).choice(row["input_ids"], (len(lengths), lengths.max()))
         words[:, 0] = row["input_ids"][0]
 
-        return [
+        rows = [
             {name: values[:length] for name, values in row.items()} | {"input_ids": ids[:length]}
             for ids, length in zip(words.tolist(), lengths.tolist(), strict=True)
         ]
+        return self._padded(rows, width)
 
     def _graph_passes(self, buckets: Buckets, items: Sequence[Any], batch_sizes: Sequence[int]) -> GraphUse:
-        assert self._loaded_network is not None
-        if self._packs_on_gpu:
-            engine = self._verified_packed_engine(self._loaded_network)
-            if engine is None:
-                return GraphUse(obstacle=self._packing_failure)
-            return self._packed_use(engine, items, batch_sizes)
-
         sample = self._sequence_lengths(items)
+        if self._packs_on_gpu:
+            try:
+                engine = self._verified_packed_engine()
+            except CannotPack as reason:
+                return GraphUse(obstacle=str(reason))
+            return describe_passes(engine, sample, batch_sizes, self._max_pass_tokens["cuda"], self._random_texts)
+
         costs = PassCosts(replay=REPLAY_SHARE * self._gpu_call_tokens, launches=buckets.max_size)
 
         def shapes(batch_size: int) -> tuple[Shape, ...]:
@@ -530,13 +488,16 @@ class Texts(Task):
         """Return arrays (rows, tokens). They are padded on the right, because on the left positions would move."""
         lengths = np.array([len(row["input_ids"]) for row in rows])
         is_token = np.arange(width or self._width(rows)) < lengths[:, None]
-        n_tokens = int(lengths.sum())
 
-        inputs = {name: np.zeros(is_token.shape, dtype=np.int64) for name in rows[0]}
-        inputs["input_ids"][:] = max(0, self._pad_id or 0)
-        for name, array in inputs.items():
-            array[is_token] = np.fromiter(chain.from_iterable([row[name] for row in rows]), np.int64, n_tokens)
+        def column(name: str) -> IntArray:
+            if name == "attention_mask":
+                return is_token.astype(np.int64)
 
+            array = np.full(is_token.shape, max(0, self._pad_id or 0) if name == "input_ids" else 0, dtype=np.int64)
+            array[is_token] = np.fromiter(chain.from_iterable([row[name] for row in rows]), np.int64)
+            return array
+
+        inputs = {name: column(name) for name in rows[0]}
         checkpoint.check_token(self.source, self.config, self._tokenizer, int(inputs["input_ids"].max()))
         return inputs
 

@@ -4,7 +4,7 @@ That call computes offsets and masks that no network needs, and splits a text ag
 The fast path has two steps instead:
 
 1. The `tokenizers` backend splits each text once, without special tokens or truncation. Models with equal tokenizers
-   can share this step, whatever their limits. `ascii_words` has a shortcut for it.
+   can share this step, whatever their limits.
 2. The IDs are truncated and inserted into a *template*: the special tokens, and for zero-shot models a hypothesis.
 
 The templates are read from the library's own output. The fast path is used only if it reproduces that output on probe
@@ -15,22 +15,19 @@ from __future__ import annotations
 
 import hashlib
 import json
-import string
 import threading
 from collections.abc import Mapping, Sequence
 from dataclasses import dataclass
 from functools import cached_property
 from typing import Any, NamedTuple
 
-from coe.members.hub.ascii_words import AsciiWords, has_shortcut
 from coe.members.preprocessing import Step
 
 TokenRow = Mapping[str, list[int]]
 """One sequence: the values of each of the network's inputs, such as `input_ids` and `attention_mask`."""
 
 _SENTENCE = "My card has still not come"
-_MARKS = string.punctuation.replace("[", "")
-_PROBES = ("", " ", " Héllo,  WORLD!\n\tIt's 3.5% … 東京 🙂 ", f"Unsplittable WORDS,\r\n\t3.5{_MARKS}")
+_PROBES = ("", " ", " Héllo,  WORLD!\n\tIt's 3.5% … 東京 🙂 ")
 _MAX_PROBE_TOKENS = 16_384
 
 WINDOW_OVERLAP = 0.25
@@ -72,10 +69,10 @@ class _Template:
         if len(ids) > self.max_text_tokens:
             ids = ids[-self.max_text_tokens :] if self.truncates_left else ids[: self.max_text_tokens]
 
-        return {
-            name: before + (ids if name == "input_ids" else [self.within[name]] * len(ids)) + self.after[name]
-            for name, before in self.before.items()
-        }
+        row = {"input_ids": self.before["input_ids"] + ids + self.after["input_ids"]}
+        for name, value in self.within.items():
+            row[name] = self.before[name] + [value] * len(ids) + self.after[name]
+        return row
 
 
 class TextEncoder:
@@ -170,20 +167,6 @@ class TextEncoder:
         return self._split_without_prompt([self._prompt + text for text in texts])
 
     def _split_without_prompt(self, texts: list[str]) -> list[list[int]]:
-        if self._shortcut is None:
-            return self._split_in_backend(texts)
-
-        split = list(map(self._shortcut.split, texts))
-        others = [text for text, ids in zip(texts, split, strict=True) if ids is None]
-        others_ids = iter(self._split_in_backend(others) if others else ())
-        return [next(others_ids) if ids is None else ids for ids in split]
-
-    @cached_property
-    def _shortcut(self) -> AsciiWords | None:
-        backend = self._tokenizer.backend_tokenizer
-        return AsciiWords(backend) if has_shortcut(backend) else None
-
-    def _split_in_backend(self, texts: list[str]) -> list[list[int]]:
         backend = self._tokenizer.backend_tokenizer
         with self._lock:
             backend.no_truncation()

@@ -1,6 +1,6 @@
 """Time the host's part of a text model beside a GPU, as a multiple of the tokenizer's own time. It needs no GPU.
 
-    python -m benchmarks.gpu.host_time $DATA/text_banking77
+    python -m benchmarks.classifiers.text_host_time $DATA/text_banking77
 
 The host's part runs from raw texts to checked probabilities of 77 classes, with the grouping into passes and their
 arrays. The network repeats one stored output. The tokenizer's time is that of `encode_batch_fast` on one thread.
