@@ -67,14 +67,17 @@ nav:
       - planning/compare.md
       - planning/prices.md
       - planning/gpus.md
+      - planning/fused-voters.md
       - planning/own-hardware.md
       - planning/edge.md
       - planning/load.md
+      - planning/fleets.md
       - planning/reports.md
       - planning/statements.md
   - Operation:
       - operation/deploy.md
       - operation/cluster-files.md
+      - operation/fleet.md
       - operation/replanning.md
       - operation/high-availability.md
       - operation/security.md

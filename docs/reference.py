@@ -31,6 +31,7 @@ from coe.members.deployment_entry import REPLICA_KEYS, DeploymentOptions
 from coe.members.server_entry import SERVER_KEYS
 from coe.members.shorthand import OpenAIOptions
 from coe.project.file import ProjectFile
+from coe.project.fleet_file import FleetFile
 from coe.project.load.settings import LoadSettings
 from coe.serving.http import metrics as service_metrics
 from coe.types import Member, Offer
@@ -77,6 +78,8 @@ def reference() -> str:
         "## Keys of coe.yaml\n",
         *_keys(ProjectFile, ""),
         *_keys(LoadSettings, "promise.load"),
+        "### Keys of a fleet\n\nSee [Plan several projects on one fleet](planning/fleets.md).\n",
+        _fields(FleetFile),
         "### models\n\n```yaml\n" + _indented(shorthand.__doc__ or "") + "```\n",
         "See [Load models and data](models/formats.md). `endpoint` is a URL, `callable` a function, and `table` recorded "
         "predictions. [Keys of a classifier](#keys-of-a-classifier) lists the options.\n",

@@ -4,9 +4,9 @@
 
 A group has 3 to 10 of 40 drawn services. Each has a large model, and a small one that answers part of its queries.
 Two thirds of the large models are networks that take 3 to 12 ms per call and 0.3 to 4 ms per item on a T4, and 20 to
-100 times as long per item on a core. The others run only on CPUs. Peak loads are 5 to 300 queries/s, and SLOs are 100 to
-500 ms at p99, all log-uniform. A load has the shape of one of three public traces, from a drawn hour on. The timings
-and the predictions are made up, and count as exact.
+100 times as long per item on a core. The others run only on CPUs. Peak loads are 5 to 300 queries/s, and SLOs are
+100 to 500 ms at p99, all log-uniform. A load has the shape of one of three public traces, from a drawn hour on. The
+timings and the predictions are made up, and count as exact.
 
 First fit packs the replicas and routers of the separate plans, largest first, onto nodes of their own types. `shrunk`
 first halves each share as long as the target utilization holds. Neither is simulated, and neither protects a service

@@ -410,8 +410,8 @@ class ProjectFile(FrozenModel):
     optimized.
     """
     share_replicas: bool = True
-    """Whether the models of a tier may share replicas if they preprocess images or tokenize alike. With `false`, every
-    model has its own deployments and its own entries in a plan's `placements`.
+    """Whether the models of a tier may share replicas: networks in torch on a GPU, and any that preprocess images
+    or tokenize alike. With `false`, every model has its own deployments and its own entries in a plan's `placements`.
     """
     prevalence: Prevalence = Field(default_factory=dict)
     """Class shares in production, if they differ from the data, such as `{fraud: 0.2%}`. Unlisted classes split the

@@ -63,23 +63,27 @@ class FleetFolder:
         tenants = {name: self._tenant(name) for name in self.projects}
         check_one_cluster(self.folder, tenants)
 
-        tenants |= {name: replace(tenants[name], fixed=plan, inputs="") for name, plan in (fixed or {}).items()}
         served = self._read(SERVED_FILE)
+        parts = {} if served is None else served.tenants
         kept = {
             name: replace(tenants[name], fixed=part.plan)
-            for name, part in ({} if served is None else served.tenants).items()
-            if name in tenants and part.inputs and part.inputs == tenants[name].inputs
+            for name, part in parts.items()
+            if name in tenants and name not in (fixed or {}) and part.inputs == tenants[name].inputs
         }
-        if not kept:
-            return self._cached_plan(tenants)
 
-        with suppress(Infeasible):
-            return self._cached_plan(tenants | kept)
+        # A fixed plan need not follow from its project as it is now.
+        for name, plan in (fixed or {}).items():
+            inputs = parts[name].inputs if name in parts and parts[name].plan == plan else ""
+            tenants[name] = replace(tenants[name], fixed=plan, inputs=inputs)
 
-        plan = self._cached_plan(tenants)
-        if moved := [name for name, tenant in kept.items() if plan.tenants[name].plan != tenant.fixed]:
+        if kept:
+            with suppress(Infeasible):
+                return self._cached_plan(tenants | kept, may_cost_more=bool(fixed))
+
+        fleet = self._cached_plan(tenants, may_cost_more=bool(fixed))
+        if moved := [name for name, tenant in kept.items() if fleet.tenants[name].plan != tenant.fixed]:
             log.warning("the changes do not fit beside the running plans, so this plan moves %s too", ", ".join(moved))
-        return plan
+        return fleet
 
     def stored_plan(self) -> FleetPlan | None:
         """Return the plan that is served, or else the last one that was made. Nothing is planned."""
@@ -96,7 +100,7 @@ class FleetFolder:
 
     def validate(self) -> None:
         """Raise `InvalidInput` with every setting that keeps the projects from being planned together."""
-        problems = []
+        problems: list[Problem] = []
         folders: dict[str, str] = {}
         for name, project in self.projects.items():
             path = project.folder / FILE
@@ -130,18 +134,21 @@ class FleetFolder:
         with naming_project(project.folder):
             return run_as_reader(project, "the fleet's plan", plan_alone)
 
-    def _cached_plan(self, tenants: Mapping[str, Tenant]) -> FleetPlan:
+    def _cached_plan(self, tenants: Mapping[str, Tenant], *, may_cost_more: bool) -> FleetPlan:
         def compute() -> FleetPlan:
             self.progress(Activity("planning the fleet"), 0, 1)
             with reusing_simulations(self.cache):
-                plan = plan_fleet(self.name, tenants)
+                plan = plan_fleet(self.name, tenants, may_cost_more=may_cost_more)
             self.progress(Activity("planning the fleet"), 1, 1)
             return plan
 
-        parts = (digest(name, each.inputs, each.fixed and each.fixed.fingerprint()) for name, each in tenants.items())
+        parts = (
+            digest(name, each.inputs, each.alone.inputs, each.fixed and each.fixed.fingerprint())
+            for name, each in tenants.items()
+        )
         return self.cache.get(
             PLAN_FILE,
-            {"projects": digest(self.name, *parts)},
+            {"projects": digest(self.name, may_cost_more, *parts)},
             compute=compute,
             read=lambda path: files.read(path, FleetPlan),
             write=files.write,

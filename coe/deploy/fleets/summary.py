@@ -26,7 +26,7 @@ def fleet_summary(fleet: FleetPlan) -> str:
         align_columns(rows, "lllrr"),
         [
             *_node_lines(fleet),
-            "Each SLO holds in a simulation of the project's peak, with all its neighbors in overload.",
+            "Each project meets its SLO at its peak, even if all its neighbors are in overload.",
         ],
     ]
     return "\n\n".join("\n".join(lines) for lines in paragraphs)

@@ -10,22 +10,20 @@ from itertools import product
 
 import numpy as np
 
-from coe.cost.capacity import SHARES
+from coe.cost.capacity import SHARES, RouterTime, proxy_query_s
 from coe.cost.model import HOURS_PER_MONTH, SECONDS_PER_HOUR
 from coe.errors import InvalidInput
 from coe.placement.joint.month import other_usd, replicas_at
-from coe.placement.joint.slots import Processes, plan_processes
+from coe.placement.joint.slots import Processes, plan_processes, router_cores
 from coe.placement.queueing import Pool, ReplicaType, estimate_latency
 from coe.placement.request import PlanRequest
 from coe.placement.solver.candidates import Candidate, build_candidate
-from coe.placement.solver.routers import router_cores
-from coe.types import Cascade, FloatArray, Offer, Plan
+from coe.placement.solver.problem import PlacementProblem
+from coe.types import Cascade, FloatArray, Offer, Plan, Workload
 
 _MAX_CASCADES = 4
 _MAX_SLOTS = 12
 """The most fractions of a device that one model takes. Beyond that, whole devices waste little."""
-_FIRST_LATENCY_LIMIT = 1.25
-"""The multiple of the SLO up to which an estimated latency is worth a simulation."""
 _SPARE_FACTORS = (1.0, 1.5, 2.5)
 """The multiples of the fewest replicas that are tried, while a tier is slow."""
 
@@ -75,8 +73,7 @@ class Layout:
 def plan_layout(plan: Plan, request: PlanRequest, rate_per_s: FloatArray) -> Layout:
     """Return the layout of a finished plan, at several loads."""
     processes = list(plan_processes(plan, request.profiles, replicas_at(plan, request, rate_per_s)))
-    items_per_s = (plan.workload.rate_per_s * plan.stats.calls[member] for member in plan.lead_members)
-    cores = router_cores(plan.workload, items_per_s) if plan.router.replicas == 1 else 0.0
+    cores = router_cores(plan) if plan.router.replicas == 1 else 0.0
     return Layout(plan, [[Part(processes, usd_per_hour=other_usd(plan) / HOURS_PER_MONTH)]], cores)
 
 
@@ -86,16 +83,17 @@ def cascades_to_try(request: PlanRequest, alone: Plan) -> list[Cascade]:
     if own.shadow_of is not None or request.workload.seeks_accuracy:  # the cascade was not chosen by its price
         return [own.off_peak]
 
+    # The request lists the cascades by the cost of their calls, so the most cautious ones are last.
     reference = request.workload.reference
     certified = request.with_one_threshold().cascades
-    others = sorted(certified, key=lambda cascade: (cascade.members != (reference,), len(cascade.members)))
+    singles = [cascade for cascade in certified if len(cascade.members) == 1]
+    others = (*singles[-1:], *singles[:1], *reversed(certified))
     audited = (c.audited_by(reference) if request.has_audits and len(c.tiers) == 1 else c for c in others)
 
-    # The request lists the cascades with the cheapest calls first, and each set of models is tried once.
-    by_models: dict[object, Cascade] = {}
-    for cascade in (own, *audited) if own.borderline is None else audited:
-        by_models.setdefault(tuple(tier.members for tier in cascade.tiers), cascade)
-    return list(by_models.values())[:_MAX_CASCADES]
+    by_tiers: dict[object, Cascade] = {}
+    for cascade in (own.off_peak, *audited):
+        by_tiers.setdefault(cascade.tiers, cascade)
+    return list(by_tiers.values())[:_MAX_CASCADES]
 
 
 def slot_layouts(cascade: Cascade, request: PlanRequest, rate_per_s: FloatArray) -> Iterator[Layout]:
@@ -117,8 +115,17 @@ def slot_layouts(cascade: Cascade, request: PlanRequest, rate_per_s: FloatArray)
         parts = [list(placer.parts(tier)) for tier in range(problem.tiers)]
         if all(parts):
             mistakes_usd_per_hour = mean_share * candidate.mistakes_usd_per_hour
-            max_latency_s = _FIRST_LATENCY_LIMIT * problem.latency_s
-            yield Layout(placer.candidate, parts, problem.router_cores, mistakes_usd_per_hour, max_latency_s)
+            cores = _least_router_cores(problem, request.workload)
+            yield Layout(placer.candidate, parts, cores, mistakes_usd_per_hour, problem.latency_s)
+
+
+def _least_router_cores(problem: PlacementProblem, workload: Workload) -> float:
+    """Return the cores of a router and its proxy if each batch has the items that arrive while it waits."""
+    rates_per_s = problem.demand_per_s.values()
+    calls_per_s = sum(rate_per_s / (1 + rate_per_s * problem.batch_wait_s) for rate_per_s in rates_per_s)
+
+    time = RouterTime.for_workload(workload, sum(rates_per_s) / workload.rate_per_s)
+    return time.busy(workload.rate_per_s, calls_per_s) + workload.rate_per_s * proxy_query_s(workload)
 
 
 def shared_offers(offers: Sequence[Offer], plans: Sequence[Plan]) -> tuple[Offer, ...]:
@@ -196,7 +203,7 @@ class _TierPlacer:
                 return
 
             latency_s = self._latency_s(tier, columns, size, replicas) if is_on_path else 0.0
-            if latency_s <= _FIRST_LATENCY_LIMIT * problem.latency_s:
+            if latency_s <= problem.latency_s:
                 yield self._part(replicas, latency_s)
             if latency_s <= limit_s / 2:
                 return

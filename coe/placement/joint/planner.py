@@ -56,13 +56,16 @@ class _Placed:
     rental: Rental
 
 
-def plan_fleet(name: str, tenants: Mapping[str, Tenant], *, has_saving: bool = True) -> FleetPlan:
+def plan_fleet(
+    name: str, tenants: Mapping[str, Tenant], *, has_saving: bool = True, may_cost_more: bool = False
+) -> FleetPlan:
     """Return the cheapest fleet that was found for several projects, which costs no more than their separate plans.
 
     Args:
         name: The fleet's name.
         tenants: The projects, by folder.
         has_saving: Whether to plan their baselines too, for the sources of the saving.
+        may_cost_more: Whether to accept a higher cost, because the user has fixed some plans.
 
     Raises:
         Infeasible: The projects fit on no fleet, or only on one that costs more than their separate plans.
@@ -74,7 +77,9 @@ def plan_fleet(name: str, tenants: Mapping[str, Tenant], *, has_saving: bool = T
     placed = _place(projects, offers)
     if placed is None:
         raise _no_room(tenants, separate)
-    if not separate.exceeds_quota and placed.rental.invoice_usd > (1 + SAME) * separate.invoice_usd:
+
+    is_dearer = not separate.exceeds_quota and placed.rental.invoice_usd > (1 + SAME) * separate.invoice_usd
+    if is_dearer and not may_cost_more:
         raise _dearer_than_separate(placed.rental, separate)
 
     parts = {}
@@ -122,6 +127,7 @@ def _place(tenants: Sequence[Tenant], offers: Sequence[Offer]) -> _Placed | None
     weights, loads = load_levels(requests)
     layouts = [_layouts(*arguments) for arguments in zip(tenants, requests, loads, strict=True)]
 
+    chosen = None
     while True:
         options = [
             Options(
@@ -129,11 +135,11 @@ def _place(tenants: Sequence[Tenant], offers: Sequence[Offer]) -> _Placed | None
             )
             for tenant, own in zip(tenants, layouts, strict=True)
         ]
-        chosen = choose(options, rentable, weights)
+        chosen = choose(options, rentable, weights, chosen)
         if chosen is None:
             return None
 
-        head, choices = chosen
+        head, choices, _ = chosen
         plans = []
         for tenant, request, judge, choice in zip(tenants, requests, judges, choices, strict=True):
             plan = tenant.fixed or simulated_plan(choice, head, request, tenant.alone, judge)
@@ -229,6 +235,7 @@ def _baseline_usd(plan: Plan) -> float | None:
 # --- Errors ---
 
 _ISOLATION = "equal shares for all processes on an instance type, so that no project can slow another"
+_OWN_CLUSTERS = "a cluster for each project: run `coe up` in its folder, with that cluster's `--address`"
 
 
 def _no_room(tenants: Mapping[str, Tenant], separate: Rental) -> Infeasible:
@@ -238,10 +245,13 @@ def _no_room(tenants: Mapping[str, Tenant], separate: Rental) -> Infeasible:
         *([f"the running plans of {', '.join(fixed)}"] if fixed else []),
         *(["the quotas and node counts, which apply to all projects together"] if separate.exceeds_quota else []),
         _ISOLATION,
-        f"one head node with room for the routers of {len(tenants)} projects",
+        f"an instance type under `machines` whose one node has the vCPUs and memory for {len(tenants)} routers",
     ]
-    remedy = "a higher quota, or " if separate.exceeds_quota else ""
-    return Infeasible(conflict, [f"{remedy}a further instance type with more vCPUs under `machines`"])
+
+    nodes = " and ".join(f"{count} x {node_type}" for node_type, count in separate.peak.items() if count)
+    return Infeasible(
+        conflict, [f"quotas for {nodes}, and {_OWN_CLUSTERS}" if separate.exceeds_quota else _OWN_CLUSTERS]
+    )
 
 
 def _dearer_than_separate(shared: Rental, separate: Rental) -> Infeasible:
@@ -249,4 +259,4 @@ def _dearer_than_separate(shared: Rental, separate: Rental) -> Infeasible:
         f"{_ISOLATION}, which costs {dollars(shared.usd)} a month",
         f"no more than the {dollars(separate.usd)} of the separate plans",
     ]
-    return Infeasible(conflict, ["a cluster for each project: run `coe up` in its own folder"])
+    return Infeasible(conflict, [_OWN_CLUSTERS])

@@ -43,6 +43,10 @@ class Head(NamedTuple):
     offer: Offer
     slot: float
 
+    def carries(self, cores: float, workload: Workload) -> bool:
+        """Return whether a router that keeps so many cores busy stays within its target utilization."""
+        return self.slot == 1 or cores <= workload.target_utilisation * self.slot
+
     def router_vcpus(self, cores: float) -> float:
         """Return the vCPUs of a router that keeps so many cores busy."""
         return self.slot if self.slot < 1 else max(1.0, router_vcpus(self.offer, cores))
@@ -72,7 +76,7 @@ class Options:
             return (router.node_type, min(1.0, router.vcpus or 1.0)) == (head.offer.node_type, head.slot)
 
         is_named = self.workload.router_node_type in (None, head.offer.node_type)
-        return is_named and (head.slot == 1 or layout.router_cores <= self.workload.target_utilisation * head.slot)
+        return is_named and head.carries(layout.router_cores, self.workload)
 
 
 class Choice(NamedTuple):
@@ -82,13 +86,31 @@ class Choice(NamedTuple):
     parts: tuple[Part, ...]
 
 
+class Selection(NamedTuple):
+    """A solution: the head, each project's choice, and the mean invoice."""
+
+    head: Head
+    choices: list[Choice]
+    usd_per_hour: float
+
+
 def choose(
-    projects: Sequence[Options], offers: Sequence[Offer], weights: FloatArray
-) -> tuple[Head, list[Choice]] | None:
-    """Return the cheapest head and layouts that were found, or None. `weights` are the levels' parts of the time."""
+    projects: Sequence[Options], offers: Sequence[Offer], weights: FloatArray, earlier: Selection | None = None
+) -> Selection | None:
+    """Return the cheapest selection that was found, or None.
+
+    Args:
+        projects: The layouts of each project.
+        offers: The instance types.
+        weights: The levels' parts of the time.
+        earlier: The result before some layouts were restricted. Its cost is tried first, since none is lower.
+    """
     if not all(project.layouts for project in projects):
         return None
-    return _Program(projects, offers, weights).solve()
+
+    if earlier is not None and (same := _Program(projects, offers, weights).preferred(earlier.usd_per_hour)):
+        return same
+    return _Program(projects, offers, weights).cheapest()
 
 
 class _Program:
@@ -119,22 +141,24 @@ class _Program:
         for (node_type, _, level), terms in self._filled.items():
             self._model.add_constraint([*terms, (self._nodes[node_type][level], -1.0)], upper=_TOLERANCE / 2)
 
-    def solve(self) -> tuple[Head, list[Choice]] | None:
-        cheapest = self._model.minimize(self._objective(self._usd_per_hour), _OPTIONS)
-        if cheapest.x is None:
+    def cheapest(self) -> Selection | None:
+        result = self._model.minimize(self._objective(self._usd_per_hour), _OPTIONS)
+        if result.x is None:
             return None
+        return self.preferred(result.fun) or self._selection(result.x, result.fun)
 
-        self._model.add_constraint(self._usd_per_hour, upper=cheapest.fun + _TOLERANCE)
-        preferences = self._objective(self._preferences)
-        preferred = self._model.minimize(preferences, _OPTIONS)
-        values = min((x for x in (preferred.x, cheapest.x) if x is not None), key=lambda x: preferences @ x)
+    def preferred(self, usd_per_hour: float) -> Selection | None:
+        self._model.add_constraint(self._usd_per_hour, upper=usd_per_hour + _TOLERANCE)
+        result = self._model.minimize(self._objective(self._preferences), _OPTIONS)
+        return None if result.x is None else self._selection(result.x, usd_per_hour)
 
+    def _selection(self, values: FloatArray, usd_per_hour: float) -> Selection:
         choices = []
         for project in self._projects:
             layout = max(project.layouts, key=lambda layout: values[self._layouts[layout]])
             parts = (max(tier, key=lambda part: values[self._parts[part]]) for tier in layout.parts)
             choices.append(Choice(layout, tuple(parts)))
-        return max(self._heads, key=lambda head: values[self._heads[head]]), choices
+        return Selection(max(self._heads, key=lambda head: values[self._heads[head]]), choices, usd_per_hour)
 
     def _objective(self, terms: _Terms) -> FloatArray:
         objective = np.zeros(self._model.num_variables)

@@ -66,6 +66,11 @@ def _memory_gib(offer: Offer) -> float:
     return usable_gib(offer) - max(0.0, head_gib(offer) - ROUTER_GIB)
 
 
+def router_cores(plan: Plan) -> float:
+    """Return the cores that a plan's only router and its proxy keep busy."""
+    return (plan.router.utilisation or 0.0) + (plan.router.proxy_cores or 0.0)
+
+
 def router_on_head(offer: Offer, vcpus: float, times: int) -> Processes:
     """Return the only router of a project."""
     memory_gib = ROUTER_GIB if head_gib(offer) else 0.0

@@ -15,9 +15,9 @@ from coe.cost.money import without_idle_nodes
 from coe.cost.paid_capacity import IDLE_UNIT
 from coe.placement.acceptance import Judge
 from coe.placement.corrections import batch_curves
-from coe.placement.floors import with_floor_for_load, with_simulated_floor
+from coe.placement.floors import with_floor_for_load, with_full_floor, with_simulated_floor
 from coe.placement.joint.program import Choice, Head
-from coe.placement.joint.slots import nodes_without_router
+from coe.placement.joint.slots import nodes_without_router, router_cores
 from coe.placement.outages import with_outages
 from coe.placement.request import PlanRequest
 from coe.placement.simulator.month import price_month, rent_steps
@@ -29,6 +29,8 @@ from coe.types import Plan, PlannedNodes, PredictedCost
 from coe.types.loads import LoadCurve
 
 _NODE_UNITS = ("node-h", IDLE_UNIT)
+_FLOOR_SHARES = (0.0, 0.25, 0.5, 0.75)
+"""The parts of the peak load for which an autoscaled plan may keep its replicas."""
 
 
 def simulated_plan(choice: Choice, head: Head, request: PlanRequest, alone: Plan, judge: Judge) -> Plan | None:
@@ -38,27 +40,31 @@ def simulated_plan(choice: Choice, head: Head, request: PlanRequest, alone: Plan
         plan, nodes = source, nodes_without_router(source)
     else:
         replicas = {number: count for part in choice.parts for number, count in part.replicas.items()}
-        placed = _accepted_plan(source, replicas, request, alone, judge)
+        placed = _accepted_plan(source, replicas, request, judge)
         if placed is None:
             return None
         plan, nodes = placed, {}
 
     if plan.router.replicas == 1:
+        if not head.carries(router_cores(plan), request.workload):
+            return None
         plan = _with_router_on(plan, head, head.router_vcpus(choice.layout.router_cores), nodes)
 
-    latency_s = _latency_in_overload_s(plan, judge)
-    if latency_s > plan.workload.latency_s:
-        return None
+    changes: dict[str, object] = {"name": alone.name, "standbys": ()}
+    if any(placement.share < 1 for placement in plan.placements) or (plan.router.vcpus or 1) < 1:
+        latency_s = _latency_in_overload_s(plan, judge)
+        if latency_s > plan.workload.latency_s:
+            return None
+        if judge.is_fast(plan):
+            changes["simulated"] = f"in simulation beside neighbors in overload, the latency is {latency_s:.3g} s"
 
-    verdict = f"in simulation beside neighbors in overload, the plan meets its latency SLO: {latency_s:.3g} s"
-    changes = {"name": alone.name, "standbys": (), "simulated": verdict if judge.is_fast(plan) else plan.simulated}
     return _with_month(plan.model_copy(update=changes), request, alone)
 
 
 def completed(plan: Plan, request: PlanRequest, alone: Plan) -> Plan:
     """Return a simulated plan with what its service and its reports need. Advice on the separate plan is left out."""
     alone = without_idle_nodes(alone)
-    kept = ("inputs", "python_path", "baseline", "cheapest_single", "after_shadow", "observations")
+    kept = ("inputs", "python_path", "cheapest_single", "after_shadow", "observations")
     changes = {key: getattr(alone, key) for key in kept}
 
     if plan.cascade == alone.cascade:
@@ -71,14 +77,18 @@ def completed(plan: Plan, request: PlanRequest, alone: Plan) -> Plan:
     usd_per_hour = plan.cost.usd_per_hour_allocation
     solver = {"status": "gap", "usd_per_hour": usd_per_hour, "bound_usd_per_hour": 0.0, "message": ""}
     changes["solver"] = plan.solver.model_copy(update=solver)
-    changes |= dict.fromkeys(("rejected", "sensitivities", "loads", "saving_steps"), ())
+    changes |= dict.fromkeys(("rejected", "sensitivities", "saving_steps"), ())
+
+    # Reports price the baseline at other loads from these.
+    changes["loads"] = tuple(point.model_copy(update={"cascade_usd_per_hour": None}) for point in alone.loads)
+    changes["baseline"] = alone.baseline and alone.baseline.model_copy(update={"note": ""})
 
     plan = with_outages(plan.model_copy(update=changes), request)
     return plan.model_copy(update={"batch_curves": batch_curves(plan, request.profiles, request.prices)})
 
 
 def _accepted_plan(
-    candidate: Candidate, replicas: Mapping[int, int], request: PlanRequest, alone: Plan, judge: Judge
+    candidate: Candidate, replicas: Mapping[int, int], request: PlanRequest, judge: Judge
 ) -> Plan | None:
     """Return the plan of some replicas, if it passes the tests of every plan. The quotas are the fleet's concern."""
     problem = candidate.problem.without_quotas()
@@ -94,13 +104,16 @@ def _accepted_plan(
         return plan
 
     plan = with_simulated_floor(plan, request.scaling, judge, has_margin=bool(plan.backlog_s))
-    headroom = None if alone.month is None else alone.month.headroom
-    if headroom is None or not headroom.floor_per_s:
+    if request.load is None:
         return plan
 
-    for_bursts = with_floor_for_load(plan, headroom.floor_per_s, request.scaling).placements
-    floors = (max(pair, key=lambda p: p.min_replicas) for pair in zip(plan.placements, for_bursts, strict=True))
-    return plan.model_copy(update={"placements": tuple(floors)})
+    # The bursts of the load may use half of the queries that the SLO allows to be late.
+    for share in _FLOOR_SHARES:
+        floored = with_floor_for_load(plan, share * plan.workload.rate_per_s, request.scaling)
+        month = price_month(floored, request.load, request.scaling, request.profiles)
+        if month.above_capacity <= (1 - plan.workload.latency_quantile) / 2:
+            return floored
+    return with_full_floor(plan)
 
 
 def _with_router_on(plan: Plan, head: Head, vcpus: float, min_nodes: Mapping[str, int]) -> Plan:

@@ -63,7 +63,7 @@ class PlanningInputs:
     member_targets: Mapping[str, float] = field(default_factory=dict)
     """The models with a target utilization of their own; see `coe.placement.automatic_target` and `schedule`."""
     keeps_dominated_offers: bool = False
-    """Whether problems keep the offers that a plan of its own would never rent. Another project may leave room there."""
+    """Whether problems keep the offers that no plan would rent alone. Another project may leave room there."""
 
 
 class Acceptance(NamedTuple):
