@@ -141,10 +141,10 @@ class Classifiers(ProjectKind):
         if options.as_yaml:
             return Output(verbatim=plan_as_yaml(plans[-1][1]), notes=notes)
 
-        diffs = [format_diff(diff(now.plan, plan, (now.name, name))) for name, plan in plans if now.plan is not None]
-        headlines = "\n".join(text.partition("\n")[0] for text in diffs)
-        paragraphs = [*(diffs if options.has_details else [headlines]), "\n".join(comparison_lines(rows))]
-        return Output(verbatim="\n\n".join(text.strip("\n") for text in paragraphs if text), notes=notes)
+        paragraphs = ["\n".join(comparison_lines(rows))]
+        if options.has_details and now.plan is not None:
+            paragraphs[:0] = [format_diff(diff(now.plan, plan, (now.name, name))) for name, plan in plans]
+        return Output(verbatim="\n\n".join(text.strip("\n") for text in paragraphs), notes=notes)
 
     def _output_plan(self, plan: Plan, options: PlanOptions) -> Output:
         """Format, compare or write a plan, as the options specify."""

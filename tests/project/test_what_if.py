@@ -1,8 +1,10 @@
 """A what-if is an edit of `coe.yaml` in memory: it costs what the edit does, and leaves no trace."""
 
 import json
+import re
 import shutil
 from dataclasses import replace
+from functools import partial
 
 import numpy as np
 import pytest
@@ -10,16 +12,20 @@ import yaml
 
 import coe
 from benchmarks.planning.check_time import write_project
-from coe.cascade.stand_in_rows import with_stand_in_rows
+from coe.cascade.stand_in_rows import with_drawn_rows, with_stand_in_rows
 from coe.cli.main import run
+from coe.cost import formatting
+from coe.cost.money import dollars
 from coe.errors import Problem
 from coe.placement.simulator import compiled_engine, verify
 from coe.placement.simulator.memo import SIMULATIONS
 from coe.project.check import upload_notes
 from coe.project.file import ProjectFile, ServiceSettings
 from coe.project.promise import Promise
+from coe.project.what_if import outlook
 from coe.project.what_if.edits import edited, naming_what_if
 from coe.project.what_if.machines import edit_machines
+from coe.project.what_if.titles import title_of
 from tests.support import factories
 
 T4, L4 = "aws/g4dn.xlarge", "aws/g6.xlarge"
@@ -277,18 +283,31 @@ def test_stand_ins_keep_the_size_of_each_split_and_every_other_row():
     assert not np.array_equal(rehearsal.labels, table.labels)
 
 
-def test_stand_ins_do_not_depend_on_the_labels_that_they_replace():
+@pytest.mark.parametrize("stand_ins", [with_stand_in_rows, *(partial(with_drawn_rows, seed=seed) for seed in (0, 1))])
+def test_stand_ins_do_not_depend_on_the_labels_that_they_replace(stand_ins):
     table = factories.table(n=900)
     relabeled = replace(table, labels=np.where(table.splits == "certification", 0, table.labels))
 
-    assert np.array_equal(with_stand_in_rows(relabeled).labels, with_stand_in_rows(table).labels)
+    assert np.array_equal(stand_ins(relabeled).labels, stand_ins(table).labels)
+
+
+def test_drawn_rows_vary_as_much_as_a_new_sample_differs_from_the_known_one():
+    table = factories.table(n=900)
+    is_replaced = table.splits == "certification"
+
+    shares = [np.mean(with_drawn_rows(table, seed).labels[is_replaced] == 0) for seed in range(0, 200, 2)]
+
+    share = np.mean(table.labels[~is_replaced] == 0)
+    variance = share * (1 - share) * (1 / is_replaced.sum() + 1 / (~is_replaced).sum())
+    assert np.std(shares) == pytest.approx(np.sqrt(variance), rel=0.2)
 
 
 # --- The comparison ---
 
 
 @pytest.mark.slow
-def test_the_table_the_json_and_the_page_have_the_same_rows(folder, tmp_path, capsys):
+def test_the_table_the_json_and_the_page_have_the_same_rows(folder, tmp_path, capsys, monkeypatch):
+    monkeypatch.setattr(outlook, "REHEARSALS", 4)
     what_ifs = ("cascade=null", "load=2x & L4=0.50", "p99=1 ms", "cascade=[small]")
     lines = compare(capsys, folder, *what_ifs, options=["--html", str(tmp_path / "options.html")]).splitlines()
     rows = json.loads(compare(capsys, folder, *what_ifs, options=["--json"]))
@@ -299,16 +318,71 @@ def test_the_table_the_json_and_the_page_have_the_same_rows(folder, tmp_path, ca
     assert [row["is_forecast"] for row in (now, searched, doubled, failing)] == [False, True, False, True]
     assert impossible["plan"] is None
     assert "would not be certified" in failing["problem"]
+    assert (searched["outlook"]["chance_to_pass"], failing["outlook"]["chance_to_pass"]) == (1, 0)
+    low = re.escape(dollars(searched["outlook"]["low_usd_per_month"]))
+    assert any(re.match(f"  searched cascade +over 90% +{low}", line) for line in lines)
 
     for row in (now, searched, doubled):
-        cost = f"${usd(coe.Plan.model_validate(row['plan'])):,.0f}"
-        line = next(line for line in lines if line.lstrip().startswith(row["name"]))
-        assert (f"~{cost}" in line) == row["is_forecast"]
-        assert cost in line
-        assert cost in page
-    assert "fails" in next(line for line in lines if line.lstrip().startswith("cascade=[small]"))
-    assert "Cheapest: cascade=null" in page
-    assert "<svg" in page
+        plan = coe.Plan.model_validate(row["plan"])
+        summary = row["summary"]
+        figures = [f"${usd(plan):,.0f}", formatting.usd(summary["usd_per_million"]), summary["accuracy"]["text"]]
+        figures.append(formatting.seconds(plan.latency_bound_s))
+        if row is not now:
+            figures.append(dollars(abs(usd(plan) - now["summary"]["cost"]["value"])))
+
+        line = next(line for line in lines if line.startswith(f"  {row['title']}"))
+        assert (f"~{figures[0]}" in line) == row["is_forecast"]
+        assert all(figure in line and figure in page for figure in figures)
+
+    assert "fails" in next(line for line in lines if line.startswith("  small alone"))
+    assert lines[0].startswith("Cheapest at 120 queries/s, if it is certified: searched cascade, at $")
+    assert lines[0] in page
+    assert "Cost per million queries." in page
+
+
+@pytest.mark.slow
+def test_half_the_load_is_not_called_the_cheapest(folder, capsys):
+    assert compare(capsys, folder, "load=0.5x").startswith("The loads differ, so compare the cost per 1M queries.")
+
+
+@pytest.mark.slow
+def test_an_unchanged_cascade_keeps_its_figures_under_another_limit(folder, capsys, monkeypatch):
+    monkeypatch.setattr(outlook, "REHEARSALS", 2)
+
+    now, looser = json.loads(compare(capsys, folder, "accuracy=5%", options=["--json"]))
+
+    assert looser["is_forecast"]
+    for name in ("cost", "baseline", "escalated", "accuracy"):
+        assert looser["summary"][name] == now["summary"][name]
+
+
+@pytest.mark.long
+def test_the_range_of_a_forecast_contains_the_price_of_its_edit_and_spends_no_budget(tmp_path, capsys):
+    promise = PROMISE | {"load": "2000/s"}
+    folder = write(tmp_path, cascade=[{"ask": "small", "answer_if": "confidence"}, "large"], promise=promise)
+    coe.open(folder).cascades()
+
+    _, row = json.loads(compare(capsys, folder, "accuracy=4%", options=["--json"]))
+    assert len(coe.read(folder / ".coe" / "looks.yaml").questions) == 1
+
+    written = rewrite(folder, {"promise": promise | {"accuracy": "within 4% of large"}}).plan()
+    low_usd, high_usd = row["outlook"]["low_usd_per_month"], row["outlook"]["high_usd_per_month"]
+    assert low_usd < high_usd
+    assert low_usd <= usd(written) <= high_usd
+
+
+@pytest.mark.parametrize(
+    ("changes", "title"),
+    [
+        ({}, "now"),
+        ({"cascade": "null", "load": "2x"}, "searched cascade, 2x the load"),
+        ({"accuracy": "5%", "p99": "100 ms"}, "accuracy within 5%, p99 within 100 ms"),
+        ({"L4": "0.55", "placement.large": "T4"}, "L4 at $0.550 an hour, large on T4"),
+        ({"service.scaling": False, "most_tiers": 3}, "without autoscaling, most tiers: 3"),
+    ],
+)
+def test_a_what_if_is_named_in_words(changes, title):
+    assert title_of(changes, None, coe.machines([L4]).offers) == title
 
 
 # --- What the check names unasked ---

@@ -17,12 +17,12 @@ from typing import Any
 from pydantic import BaseModel
 
 from coe.errors import InvalidInput, Problem
-from coe.io.storage import files
 from coe.io.storage.migrations.project_file import migrate_users_file
 from coe.io.storage.parsing import flow_yaml, parse_value
 from coe.placement.assumptions import Assumptions
 from coe.project.file import FILE, ProjectFile, parse_settings
 from coe.project.folder import ProjectFolder
+from coe.project.inherited_keys import load_project_keys
 from coe.project.load.curve import project_load
 from coe.project.promise import Promise
 from coe.project.quantities import per_second, share
@@ -98,7 +98,7 @@ class _Editor:
         self._project = project
         self._list_offers = list_offers
         self._path = project.folder / FILE
-        self._keys = deepcopy(migrate_users_file(self._path, *files.load_keys(self._path)))
+        self._keys = deepcopy(migrate_users_file(self._path, *load_project_keys(self._path)))
         self.assumptions = Assumptions()
 
     def settings(self) -> ProjectFile:

@@ -6,8 +6,10 @@ those rows, with the share of the error budget that it would get. Its result is 
 
 from __future__ import annotations
 
-from collections.abc import Collection, Sequence
-from functools import cached_property
+from collections.abc import Callable, Collection, Hashable, Sequence
+from copy import copy
+from functools import cached_property, partial
+from typing import Any
 
 from coe.cascade.accuracy_bounds import bound_all
 from coe.cascade.certificates import is_certified_on
@@ -47,19 +49,40 @@ class ForecastCascades(Cascades):
         """Return the predictions, with the stand-ins in a forecast."""
         return self._with_stand_ins if self.is_forecast else super().table_for_plans()
 
+    def with_rows(self, table: PredictionTable) -> ForecastCascades:
+        """Return the stage with a table in place of its own stand-ins. It shares what does not depend on them."""
+        stage = copy(self)
+        stage._with_stand_ins = table
+        return stage
+
     @cached_property
     def _with_stand_ins(self) -> PredictionTable:
         return with_stand_in_rows(self._predictions.table())
 
+    def candidate_front(self) -> Front:
+        """Return the front that is certified."""
+        return self._once("front", super().candidate_front)
+
+    @cached_property
+    def _shared(self) -> dict[Hashable, Any]:
+        return {}
+
+    def _once[T](self, key: Hashable, compute: Callable[[], T]) -> T:
+        """Return a result that is the same in every rehearsal, and slow to look up in `.coe`."""
+        if key not in self._shared:
+            self._shared[key] = compute()
+        result: T = self._shared[key]
+        return result
+
     def _certify(self, front: Front) -> tuple[Cascade, ...]:
-        fronts = self._fronts_to_certify(front)
+        fronts = self._once("fronts", partial(self._fronts_to_certify, front))
         looks = self._error_budget().looks
 
         self.is_forecast = not self._is_known(fronts[-1], looks, f"certified-{len(fronts) - 1}")
         return self._test_all(fronts, front, looks, "certified")
 
     def _explicit_cascade_in(self, front_file: str) -> Cascade | None:
-        cascade = super()._explicit_cascade_in(front_file)
+        cascade = self._once(front_file, partial(super()._explicit_cascade_in, front_file))
         sample = self._predictions.table().split(CERTIFICATION_SPLIT)
         return cascade if cascade is not None and is_certified_on(cascade, sample) else None  # not on stand-ins
 
@@ -79,6 +102,9 @@ class ForecastCascades(Cascades):
 
     def _is_known(self, front: Front, looks: Looks, name: str) -> bool:
         """Return whether a front has been tested. A test without any chance to pass is stored, but not recorded."""
+        return self._once((name, looks), partial(self._is_stored, front, looks, name))
+
+    def _is_stored(self, front: Front, looks: Looks, name: str) -> bool:
         if self._recorded_attempt(front) is not None:
             return True
 

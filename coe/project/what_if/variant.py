@@ -23,6 +23,7 @@ from coe.project.store_entries import entry_of
 from coe.project.what_if.edits import Changes, edited, naming_what_if
 from coe.project.what_if.forecast import ForecastCascades
 from coe.types import Cascade
+from coe.types.tables import PredictionTable
 
 _KEYS_OF_PREDICTIONS = ("models", "data", "students", "multi_label", "moderation", "long_texts", "preprocessing")
 """The keys that change the rows or the models' outputs. So does the reference model of `differs`."""
@@ -38,6 +39,7 @@ class Variant:
         cascades: Those that pass, or else the one that came closest.
         is_forecast: Whether they would need a new test, so that the figures come from the calibration rows.
         failure: The error of a project whose cascade does not pass.
+        forecast: The stage that has tested them.
     """
 
     project: ProjectFolder
@@ -45,6 +47,16 @@ class Variant:
     cascades: tuple[Cascade, ...]
     is_forecast: bool
     failure: NotCertified | None
+    forecast: ForecastCascades
+
+    def rehearsed_on(self, table: PredictionTable) -> Variant:
+        """Return a forecast with its test repeated on other stand-ins."""
+        return _tested(self.project, self.stages, self.forecast.with_rows(table))
+
+    def on_held_out_rows(self, cascade: Cascade) -> Variant:
+        """Return a forecast of one cascade, to be planned on the certification rows. No test reads them."""
+        forecast = self.forecast.with_rows(self.stages.predictions.table())
+        return replace(self, stages=_with_stage(self.stages, forecast), cascades=(cascade,), forecast=forecast)
 
 
 @contextmanager
@@ -63,15 +75,21 @@ def variant_of(project: ProjectFolder, stages: Stages, changes: Changes) -> Iter
 
         own = _stages_of(variant, project.file, stages)
         forecast = ForecastCascades(variant, own.pricing, own.students, own.predictions, own.timings, own.requirements)
-        plans = replace(own.plans, cascades=forecast, assumptions=assumptions)
+        yield _tested(variant, replace(own, plans=replace(own.plans, assumptions=assumptions)), forecast)
 
-        failure = None
-        try:
-            cascades = forecast.certified()
-        except NotCertified as error:
-            cascades, failure = (error.cascade,), error
 
-        yield Variant(variant, replace(own, cascades=forecast, plans=plans), cascades, forecast.is_forecast, failure)
+def _tested(project: ProjectFolder, stages: Stages, forecast: ForecastCascades) -> Variant:
+    failure = None
+    try:
+        cascades = forecast.certified()
+    except NotCertified as error:
+        cascades, failure = (error.cascade,), error
+
+    return Variant(project, _with_stage(stages, forecast), cascades, forecast.is_forecast, failure, forecast)
+
+
+def _with_stage(stages: Stages, forecast: ForecastCascades) -> Stages:
+    return replace(stages, cascades=forecast, plans=replace(stages.plans, cascades=forecast))
 
 
 def _stages_of(variant: ProjectFolder, before: ProjectFile, stages: Stages) -> Stages:
