@@ -18,12 +18,15 @@ def test_plot_includes_all_single_models_and_the_chosen_cascade() -> None:
     table = factories.table(n=4000)
     front = search(table, COST, "large", max_loss=0.04)
     chosen = certify(front, table)
-    points = candidates_to_plot(front, chosen)
+    plan = report_case.plan().model_copy(update={"cascade": chosen})
+    points = candidates_to_plot(front, plan, COST | {"middle": 0.5})
+    usd_per_1k = {point.name: point.usd_per_1k for point in points if point.is_single}
+    assert (usd_per_1k["middle"], usd_per_1k["large"]) == (500, plan.baseline.cost.usd_per_1k_usage)
     assert {point.name for point in points if point.is_single} >= set(COST)
     assert [point.name for point in points if point.is_chosen] == [chosen.in_words]
     assert [point.usd_per_1k for point in points] == sorted(point.usd_per_1k for point in points)
     assert len(points) <= len(COST) + MAX_CASCADES + 1
-    assert candidates_to_plot(front.model_copy(update={"cost_unit": "J"}), chosen) == ()
+    assert candidates_to_plot(front.model_copy(update={"cost_unit": "J"}), plan, COST) == ()
     plan = report_case.plan()
     grown = plan.model_copy(update={"tried": points})
     assert Plan.model_validate(grown.model_dump()) == grown

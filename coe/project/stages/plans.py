@@ -365,7 +365,7 @@ class Plans:
 
         # Beside an explicit cascade, no other was tested.
         certified = () if self.project.file.cascade else request.cascades
-        candidates = candidates_to_plot(self.cascades.plotted_front(), plan.cascade.unmonitored, certified)
+        candidates = candidates_to_plot(self.cascades.plotted_front(), plan, self.cascades.unit_costs(), certified)
         curves = batch_curves(plan, request.profiles, request.prices)
 
         # The request's sample is then reweighted to the live traffic, which the certificate does not cover.
