@@ -87,10 +87,11 @@ class LiveTotals:
         audits: Callable[[], Audited | None] = lambda: None,
         ledger: Callable[[], LedgerState | None] = lambda: None,
         raised: Callable[[], Mapping[str, str]] = dict,
+        is_simulated: bool = False,
     ) -> None:
         """router: the name of this one among several.   waiting: number of queries in each tier's queue.   raised: member -> the
         last exception of its model."""
-        self.running = RunningTotals(plan, clock())
+        self.running = RunningTotals(plan, clock(), is_simulated=is_simulated)
         self._clock, self._router, self._waiting, self._audits = clock, router, waiting, audits
         self._ledger, self._raised = ledger, raised
         self._certificate = claim_in_words(plan)

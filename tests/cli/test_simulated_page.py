@@ -50,6 +50,28 @@ def test_simulated_traffic_has_history_and_continues_in_real_time(monkeypatch: p
     assert simulated.totals.running.total().answers > hour.answers
 
 
+@pytest.mark.slow
+def test_a_simulation_that_starts_late_catches_up_without_a_burst(monkeypatch):
+    monkeypatch.setattr(simulated_page, "MAX_HISTORY_CHUNKS", 6)
+    simulator = Simulator(planned(rate_per_s=RATE_PER_S), factories.profiles(), factories.table(n=400))
+    simulated = SimulatedTraffic(simulator, RATE_PER_S)
+    late_s = simulated_page.now_s() + 45
+    monkeypatch.setattr(simulated_page, "now_s", lambda: late_s)
+
+    async def catch_up():
+        async with asyncio.timeout(60):
+            task = asyncio.create_task(simulated.run())
+            while simulated.totals.running.end_s < late_s - 2:
+                await asyncio.sleep(0.02)
+            task.cancel()
+
+    asyncio.run(catch_up())
+
+    view = simulated.totals.view()
+    assert max(step.rate_per_s for step in view.window("minute").course) < 1.5 * RATE_PER_S
+    assert not view.alarms
+
+
 def test_the_command_serves_the_dashboard_at_the_printed_address(starter, monkeypatch, capsys):
     monkeypatch.setattr(simulated_page, "MAX_HISTORY_CHUNKS", 2)
     monkeypatch.setattr(simulated_page, "PORT", 0)

@@ -413,5 +413,4 @@ def test_polls_during_the_start_are_shown_apart(project):
     assert report.verdict[0] == view.window("all").saving
     assert view.alarms == ()
 
-    queries_per_month = report.served.rate_per_s * 730 * 3600
-    assert report.summary.usd_per_million == pytest.approx(1e6 * report.month.usd / queries_per_month)
+    assert report.summary.usd_per_million == pytest.approx(1000 * report.cost("allocation").usd_per_1k)

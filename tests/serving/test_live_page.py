@@ -10,6 +10,7 @@ import httpx
 import pytest
 from prometheus_client.parser import text_string_to_metric_families
 
+from coe.cost import formatting
 from coe.io.storage import files
 from coe.io.web.static_page import page
 from coe.io.web.tokens import token_entry
@@ -21,7 +22,8 @@ from coe.types import Access, BearerTokens, RouterPlacement, Tried
 from coe.types.base import significant
 from tests.serving.live_case import AUDITS, UP_S, plan_with_credit, served, watch
 from tests.support import report_case as case
-from tests.support.browser import Look, browser
+from tests.support.browser import Look, Tab, browser
+from tests.support.ledger_case import autoscaled_plan
 
 DRIFTING = AUDITS.model_copy(
     update={
@@ -173,9 +175,9 @@ def test_one_load_whole_labels_and_a_reason_against_cheaper_points(look: Look, w
     with served(seen) as (url, _):
         text = look(url, width=width, until=f"{READY} && (view.tried[0].is_certified = false, show(), true)").found
     hour = seen.view().window("hour")
-    load = significant(hour.requests / hour.seconds)
-    assert load != significant(hour.rate_per_s), "some queries got no answer"
-    assert f"in the last 10 min: {load} queries/s" in text["head"]
+    load = significant(hour.rate_per_s)
+    assert load != significant(hour.requests / hour.seconds), "some queries got no answer"
+    assert f"Answered in the last 10 min: {load} queries/s" in text["head"]
     assert "by tier all queries" in text["pictures"]
     assert "last hour (only 10 min)" in text["ranges"]
     assert "…" not in text["pictures"]
@@ -217,6 +219,53 @@ def test_charts_have_scales_references_and_values_and_open_sections_stay_open(lo
         assert tab.run("[...document.querySelectorAll('details')].every(each => each.open)")
         assert "per 5 seconds" in tab.seen().found["lines"]
         assert "`" not in tab.run("document.body.innerText")
+
+
+def press(tab: Tab, key: str, code: int) -> None:
+    for kind in ("keyDown", "keyUp"):
+        tab.ask("Input.dispatchKeyEvent", type=kind, key=key, windowsVirtualKeyCode=code)
+
+
+@pytest.mark.system
+def test_the_keyboard_reaches_the_values_of_every_chart_in_utc(look: Look) -> None:
+    tried = tuple(Tried(name=name, accuracy=0.9, usd_per_1k=usd) for name, usd in (("small", 0.1), ("large", 2.0)))
+    seen = watch(autoscaled_plan(((1.0, 7.56),), case.plan()).model_copy(update={"tried": tried}))
+    second = seen.view().window("hour").course[1]
+
+    with served(seen) as (url, _), look.tab(url) as tab:
+        tab.ask("Emulation.setTimezoneOverride", timezoneId="Asia/Tokyo")
+        tab.reload(READY)
+
+        readings = {}
+        for _ in range(12):
+            press(tab, "Tab", 9)
+            if tab.run("document.activeElement.role") == "slider":
+                press(tab, "Home", 36)
+                press(tab, "ArrowRight", 39)
+                label, reading = tab.run("[document.activeElement.ariaLabel, document.activeElement.ariaValueText]")
+                readings[re.split("[:,]", label)[0]] = reading
+                assert reading in " ".join(tab.seen().found.values())
+
+    assert len(readings) == 6
+    assert readings["Candidates"] == "large: accuracy 90.0%, $2,000 per 1M queries"
+    assert readings["Queries/s"] == f"{formatting.moment(second.at_s)[11:16]} UTC: {significant(second.rate_per_s)}"
+    assert "3 nodes, 1 queries/s" in readings["Nodes and load by the minute"]
+
+
+@pytest.mark.system
+@pytest.mark.parametrize("audited", [0, 30])
+def test_the_audit_bar_needs_audits_and_hides_neither_line(look: Look, audited: int) -> None:
+    audits = AUDITS.model_copy(update={"window_observed": audited, "promised": AUDITS.alarm_above})
+    with served(watch(up_s=9, audits=audits)) as (url, _), look.tab(f"{url}/?open=audits") as tab:
+        text = tab.seen(READY).found["details"]
+        parts = tab.run(
+            "[...document.querySelectorAll('.span > *')].map(each => each.getBoundingClientRect().toJSON())"
+        )
+
+    *bounds, green, red = parts
+    assert len(bounds) == bool(audited)
+    assert green["bottom"] <= red["top"]
+    assert "0% 33% of the queries differ" in text
 
 
 @pytest.mark.system

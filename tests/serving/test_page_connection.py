@@ -122,3 +122,17 @@ def test_every_link_leads_to_its_page_with_the_token(look: Look, site: Site) -> 
             tab.wait(f"!location.search && {IS_LIVE}")
 
         assert all("401" in complaint for complaint in tab.seen().complaints)
+
+
+def test_a_linked_page_is_requested_again_after_an_aborted_request(look: Look, site: Site) -> None:
+    with look.tab(site.url) as tab:
+        sign_in(tab, site.token)
+        tab.wait(IS_LIVE)
+
+        tab.ask("Network.enable")
+        tab.ask("Network.setBlockedURLs", urls=["*/metrics"])
+        tab.run("location.search = '?page=metrics'")
+        tab.wait("location.search && $('state').textContent === 'no response'")
+
+        tab.ask("Network.setBlockedURLs", urls=[])
+        tab.wait(f"document.body.innerText.includes({json.dumps(site.linked['metrics'])})")

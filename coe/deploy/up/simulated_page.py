@@ -10,25 +10,31 @@ import asyncio
 import itertools
 import logging
 import socket
-from collections.abc import Callable, Mapping
+from bisect import bisect_right
+from collections.abc import Callable, Iterator, Mapping
+from dataclasses import replace
 
 import numpy as np
 import uvicorn
 
 from coe.io.web.clock import now_s
-from coe.ledger.report.live.view import SIMULATED_ROUTER
+from coe.ledger.report.pricing.timeline import is_autoscaled
 from coe.placement.simulator.arrivals import poisson, stream
+from coe.placement.simulator.month import replay_load, resize, running_replicas
 from coe.placement.simulator.simulation import Simulator
 from coe.router.queries import Unanswered
 from coe.serving.http.protocol import Service
 from coe.serving.http.web import application
 from coe.serving.live_totals import LiveTotals
-from coe.types import Access
+from coe.types import Access, Plan
+from coe.types.loads import LoadCurve
 from coe.types.records import Answer, BatchRun, NodeSpan, Record
 
 PORT = 8000
 CHUNK_S = 10.0
 """The length of traffic that is simulated at a time."""
+SPAN_S = 1.0
+"""The length of a record of node time."""
 MIN_SLEEP_S = 0.05
 """The shortest sleep between records."""
 MAX_HISTORY_CHUNKS = 360
@@ -41,69 +47,90 @@ TimedRecord = tuple[float, Record]
 
 
 class SimulatedTraffic:
-    """Feeds simulated traffic into the dashboard's totals, starting with some history."""
+    """Feeds simulated traffic at a steady load into the dashboard's totals, starting with some history.
+
+    The totals' clock is the time of the latest record. So a simulation that falls behind causes no burst.
+    """
 
     def __init__(
         self, simulator: Simulator, rate_per_s: float, progress: Callable[[int, int], None] | None = None
     ) -> None:
-        self._simulator = simulator
+        plan = simulator.plan
+        settled, self._node_counts = _settled_fleet(plan, rate_per_s)
+        self._simulator = replace(simulator, plan=settled)
         self._rate_per_s = rate_per_s
-        self._opened_s = now_s()
-        chunks = max(1, min(MAX_HISTORY_CHUNKS, int(MAX_HISTORY_QUERIES / (rate_per_s * CHUNK_S))))
 
-        # The totals follow this clock while the history is recorded, and the real clock once it is None.
-        self._history_clock_s: float | None = self._opened_s - chunks * CHUNK_S
-        self.totals = LiveTotals(simulator.plan, self._now_s, SIMULATED_ROUTER)
+        self._history = max(1, min(MAX_HISTORY_CHUNKS, int(MAX_HISTORY_QUERIES / (rate_per_s * CHUNK_S))))
+        self._start_s = self._clock_s = now_s() - self._history * CHUNK_S
+        self._later: list[TimedRecord] = []
+        """The records of earlier chunks that are written during a later one."""
+        self.totals = LiveTotals(plan, lambda: self._clock_s, "simulated", is_simulated=True)
 
-        for index in range(chunks):
-            start_s = self._opened_s - (chunks - index) * CHUNK_S
-            for written_s, record in self._simulate_chunk(index, start_s):
-                self._history_clock_s = min(written_s, self._opened_s)
-                self.totals.record(record)
+        for index in range(self._history):
+            for timed in self._simulate_chunk(index):
+                self._record(*timed)
             if progress is not None:
-                progress(index + 1, chunks)
-        self._history_clock_s = None
+                progress(index + 1, self._history)
 
     async def run(self) -> None:
         """Record new traffic in real time until canceled."""
-        next_chunk = self._start_chunk(0)
-        for index in itertools.count(1):
+        next_chunk = self._start_chunk(self._history)
+        for index in itertools.count(self._history + 1):
             chunk = await next_chunk
             next_chunk = self._start_chunk(index)
 
             for written_s, record in chunk:
                 if (wait_s := written_s - now_s()) > 0:
                     await asyncio.sleep(max(MIN_SLEEP_S, wait_s))
-                self.totals.record(record)
+                self._record(written_s, record)
 
-    def _now_s(self) -> float:
-        return now_s() if self._history_clock_s is None else self._history_clock_s
+    def _record(self, written_s: float, record: Record) -> None:
+        self._clock_s = written_s
+        self.totals.record(record)
 
     def _start_chunk(self, index: int) -> asyncio.Future[list[TimedRecord]]:
         """Start simulating a chunk of new traffic in a thread."""
-        seed = MAX_HISTORY_CHUNKS + index  # the history uses the lower seeds
-        start_s = self._opened_s + index * CHUNK_S
-        return asyncio.ensure_future(asyncio.to_thread(self._simulate_chunk, seed, start_s))
+        return asyncio.ensure_future(asyncio.to_thread(self._simulate_chunk, index))
 
-    def _simulate_chunk(self, seed: int, start_s: float) -> list[TimedRecord]:
-        """Return the records of the chunk that begins at `start_s`, in the order in which they are written."""
+    def _simulate_chunk(self, index: int) -> list[TimedRecord]:
+        """Return the records that are written during the next chunk, in order."""
+        start_s = self._start_s + index * CHUNK_S
+        timed = [*self._later, *self._query_records(index, start_s), *self._node_records(start_s)]
+        timed.sort(key=lambda entry: entry[0])
+
+        due = bisect_right(timed, start_s + CHUNK_S, key=lambda entry: entry[0])
+        self._later = timed[due:]
+        return timed[:due]
+
+    def _query_records(self, seed: int, start_s: float) -> Iterator[TimedRecord]:
         arrival_s = poisson(stream(seed, "arrivals"), self._rate_per_s, CHUNK_S)
         if not len(arrival_s):
-            return []
+            return
 
         # The simulation starts at time 0, so shift its records to `start_s`.
-        timed: list[TimedRecord] = []
         for record in self._simulator.run(arrival_s, seed=seed, with_records=True).records:
-            if isinstance(record, NodeSpan):
-                record = record._replace(start_s=start_s, end_s=start_s + CHUNK_S)
-                timed.append((start_s + CHUNK_S, record))
-            elif isinstance(record, Answer):
-                record = record._replace(arrival_s=start_s + record.arrival_s, done_s=start_s + record.done_s)
-                timed.append((record.done_s, record))
+            if isinstance(record, Answer):
+                done_s = start_s + record.done_s
+                yield done_s, record._replace(arrival_s=start_s + record.arrival_s, done_s=done_s)
             elif isinstance(record, BatchRun):
-                record = record._replace(start_s=start_s + record.start_s)
-                timed.append((record.start_s + record.busy_s, record))
-        return sorted(timed, key=lambda entry: entry[0])
+                yield start_s + record.start_s + record.busy_s, record._replace(start_s=start_s + record.start_s)
+
+    def _node_records(self, start_s: float) -> Iterator[TimedRecord]:
+        for offset_s in np.arange(0, CHUNK_S, SPAN_S).tolist():
+            span_s = (start_s + offset_s, start_s + (offset_s + SPAN_S))
+            for node in self._simulator.plan.nodes:
+                yield span_s[1], NodeSpan(node.node_type, self._node_counts[node.node_type], node.usd_per_hour, *span_s)
+
+
+def _settled_fleet(plan: Plan, rate_per_s: float) -> tuple[Plan, dict[str, int]]:
+    """Return a plan with the replicas that it keeps at a steady load, and their nodes by instance type."""
+    if plan.month is None or not is_autoscaled(plan):
+        return plan, plan.node_counts
+
+    scaling = plan.month.scaling
+    billed = replay_load(plan, LoadCurve.constant(rate_per_s), scaling).billed
+    node_counts = {node_type: int(counts[-1]) for node_type, counts in billed.items()}
+    return resize(plan, running_replicas(plan, rate_per_s, scaling)), node_counts
 
 
 def serve_dashboard(traffic: SimulatedTraffic, on_listening: Callable[[str], None]) -> None:

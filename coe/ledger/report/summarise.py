@@ -33,7 +33,7 @@ from coe.ledger.report.findings.replanning import replanning, speed_rows
 from coe.ledger.report.findings.served_summary import served_summary
 from coe.ledger.report.findings.shortfall import misses_slo, shortfall
 from coe.ledger.report.findings.transfer import describe_transfer, served_transfer
-from coe.ledger.report.pricing.baseline import compare, speeds_in
+from coe.ledger.report.pricing.baseline import at_paid_share, compare, speeds_in
 from coe.ledger.report.pricing.bill import Bill, price_usage
 from coe.ledger.report.pricing.measured_baseline import BaselineSolver
 from coe.ledger.report.pricing.timeline import build_timeline, is_local
@@ -53,6 +53,7 @@ from coe.types.tables import PredictionTable
 __all__ = ["Report", "gather", "report_so_far", "summarise", "summarised"]
 
 NOTHING_ANSWERED = "No queries were answered in this period, so there is no cost per query."
+SIMULATION = "This is a simulation. No model has run, so the costs and the latencies are estimates."
 MAX_STATUS_LAG_S = 60.0
 """The time after its last query by which a router has tested it for a shift."""
 
@@ -139,7 +140,10 @@ def report_so_far(running: RunningTotals, warnings: Sequence[str] = ()) -> Repor
     if is_local(running.plan):
         warnings = (*warnings, LOCAL_RUN)
 
-    notes = (*report.notes, *warnings, *router_notes())
+    if running.is_simulated:
+        warnings = (SIMULATION, *warnings)
+
+    notes = (*report.notes, *warnings, *(() if running.is_simulated else router_notes()))
     return report.model_copy(update={"notes": notes, "warnings": (*warnings, *report.warnings)})
 
 
@@ -153,8 +157,11 @@ def _assemble(
     ledger_notes: Sequence[str] = (),
     solver: BaselineSolver | None = None,
 ) -> Report:
-    speeds = speeds_in(plan, usage)
-    advice = replanning(plan, speeds, measure_reach(plan, usage.totals), misses_slo=misses_slo(latency))
+    is_simulated = usage.window.is_simulated
+    speeds = [] if is_simulated else speeds_in(plan, usage)
+    reach = measure_reach(plan, usage.totals)
+    advice = None if is_simulated else replanning(plan, speeds, reach, misses_slo=misses_slo(latency))
+
     comparison = compare(plan, usage, bill.usd, speeds, solver)
     served_plan = comparison.plan
 
@@ -199,7 +206,7 @@ def _assemble(
     notes = list(report_notes(comparison, usage, bill, served, latency))
     notes += cleared_shift_notes(shift, usage.window)
     notes += dissent_sentences(decisions)
-    if quality.audits is None and needs_monitoring(plan):
+    if quality.audits is None and needs_monitoring(plan) and not is_simulated:
         notes.append(f"{not_monitored(plan)} To detect drift, set `monitoring: audits` in coe.yaml.")
 
     ledger_warnings = [note for note in ledger_notes if not isinstance(note, RoutineNote)]
@@ -223,7 +230,7 @@ def _assemble(
         month=comparison.month if usage.answers else None,
         against=best_single(comparison, usage, costs, quality),
         saving_breakdown=saving_breakdown(
-            side_by_side(plan, usage.window.clusters), is_repriced=comparison.is_repriced
+            at_paid_share(side_by_side(plan, usage.window.clusters), usage), is_repriced=comparison.is_repriced
         ),
         # Accuracy and latency
         promises=tuple(check_promises(plan, served, latency, quality, comparison.month)),

@@ -7,7 +7,7 @@ those that the traffic has measured. Each figure is worded here, so that no view
 from __future__ import annotations
 
 from collections.abc import Iterator, Sequence
-from typing import Literal, NamedTuple
+from typing import ClassVar, Literal, NamedTuple
 
 from coe.cost import formatting
 from coe.cost.model import HOURS_PER_MONTH, SECONDS_PER_HOUR
@@ -15,7 +15,7 @@ from coe.cost.money import Monthly, dollars, monthly
 from coe.cost.paid_capacity import idle_usd_per_hour
 from coe.cost.precisions import models_by_half_precision
 from coe.types import Cascade, Certificate, FrozenModel, Name, Offer, Placement, Plan, Tier
-from coe.types.base import significant
+from coe.types.base import ExtendedModel, significant
 from coe.types.cascades import points
 
 FigureKind = Literal["measured", "estimated"]
@@ -86,7 +86,7 @@ class SummaryCost(FrozenModel):
     pays_for: str = ""
 
 
-class Summary(FrozenModel):
+class Summary(ExtendedModel):
     """The key figures of a plan or of its service.
 
     Attributes:
@@ -101,8 +101,10 @@ class Summary(FrozenModel):
             model's, and None if the plan is that model.
         guarantee: The certificate, as a sentence. Another one counts any served answers that it does not cover.
         costs: The parts of `cost`.
+        failed: The fraction of the queries that got no answer; None if there are none.
     """
 
+    added: ClassVar[tuple[str, ...]] = ("failed",)
     tiers: tuple[SummaryTier, ...]
     cost: SummaryFigure
     usd_per_million: float | None
@@ -113,11 +115,13 @@ class Summary(FrozenModel):
     accuracy: SummaryFigure | None
     guarantee: str
     costs: tuple[SummaryCost, ...]
+    failed: SummaryFigure | None = None
 
     @property
     def figures(self) -> list[SummaryFigure]:
         """The known figures, in the order in which they are shown."""
-        return list(filter(None, [self.cost, self.baseline, self.escalated, self.utilization, self.accuracy]))
+        figures = (self.cost, self.baseline, self.failed, self.escalated, self.utilization, self.accuracy)
+        return list(filter(None, figures))
 
 
 def planned_summary(plan: Plan) -> Summary:
@@ -176,14 +180,16 @@ def escalation_tier(cascade: Cascade) -> int | None:
     return None if tiers == 1 or cascade.shadow_of is not None else tiers - 1
 
 
-def escalated_figure(cascade: Cascade, reach: Sequence[float], evidence: Evidence) -> SummaryFigure | None:
-    """Return the share of the queries that reach the last tier which answers any."""
+def escalated_figure(
+    cascade: Cascade, reach: Sequence[float], evidence: Evidence, queries: str = "queries"
+) -> SummaryFigure | None:
+    """Return the share of the `queries` that reach the last tier which answers any."""
     tier = escalation_tier(cascade)
     if tier is None:
         return None
 
     share = reach[tier]
-    detail = f"of the queries reach {' + '.join(cascade.unmonitored.tiers[tier].members)}"
+    detail = f"of the {queries} reach {' + '.join(cascade.unmonitored.tiers[tier].members)}"
     if cascade.borderline is not None and evidence == HELD_OUT:
         detail += f" at the peak, and {share + cascade.borderline.share:.0%} if it has room"
     return SummaryFigure(name="escalated", value=share, text=f"{share:.0%}", detail=detail, **evidence._asdict())

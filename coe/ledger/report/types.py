@@ -37,8 +37,8 @@ class TimeWindow(ExtendedModel):
     added: ClassVar[tuple[str, ...]] = ("clusters",)
     start_s: float
     end_s: float
-    source: Literal["bench", "ledger"]
-    """The source of its limits: a client's run, or the first and last record of the ledger."""
+    source: Literal["bench", "ledger", "simulation"]
+    """The source of its limits: a client's run, or the first and last record of the ledger or of a simulation."""
     paused_s: NotNegative = 0.0
     """Seconds in which the plan was not served."""
     clusters: Positive = 1.0
@@ -53,6 +53,11 @@ class TimeWindow(ExtendedModel):
     def hours(self) -> float:
         """Length in hours."""
         return self.seconds / 3600
+
+    @property
+    def is_simulated(self) -> bool:
+        """Whether its traffic comes from the simulator, so that nothing in it is measured."""
+        return self.source == "simulation"
 
 
 class PromiseResult(FrozenModel):
@@ -92,6 +97,11 @@ class ServedQueries(ExtendedModel):
     """The rejected, failed and degraded queries by recorded cause. With the prefix `late:`, the late answers."""
     failed_after_escalation: Count = 0
     """The part of `failed` that the first tier had escalated."""
+
+    @property
+    def decided(self) -> int:
+        """The queries that the first tier has answered or escalated. The shares of the tiers refer to them."""
+        return self.answered + self.failed_after_escalation
 
 
 class AccuracyRow(FrozenModel):

@@ -247,7 +247,7 @@ def test_alarms_say_what_is_wrong() -> None:
     cause = "Likely cause: the load is 100 queries/s (planned for 1). Next: coe plan --what-if load=101/s"
     since = f", since {formatting.moment(t0)}. {cause}"
     assert f"1 of 201 queries in the last hour failed (0.5%){since}" in alarms
-    assert f"The p99 latency in the last hour was 1.51 s, 1.01 s above the SLO{since}" in alarms
+    assert f"The p99 latency in the last hour was 1.51 s, 1.01 s above the SLO. It is still too high{since}" in alarms
     assert "Throughput in the last minute: 100 queries/s (planned for 1)" in alarms
     assert "1 of 1 calls to large on a100-node failed or were late" in alarms
     quiet: list[Record] = [Answer(str(n), t0 + n, t0 + n + 0.1, 0, 0, 1.0, False) for n in range(100)]

@@ -12,12 +12,13 @@ from coe.ledger.report.live.view import live_view
 from coe.ledger.report.summarise import report_so_far, summarise, summarised
 from coe.ledger.report.summary import planned_summary
 from coe.ledger.report.sums.ledger_totals import LedgerTotals
+from coe.ledger.report.sums.running_totals import RunningTotals
 from coe.ledger.report.views.html import render_html
 from coe.ledger.report.views.latency_plot import latency_plot
 from coe.ledger.report.views.statement import render_statement, statement_page
 from coe.types import LoadPoint
 from coe.types.billing import Charge, Statement
-from coe.types.records import Answer
+from coe.types.records import Answer, NodeSpan
 from tests.ledger.report.records_case import counted
 from tests.support import report_case as case
 from tests.support.ledger_case import autoscaled_plan, write
@@ -78,6 +79,21 @@ def test_escalations_count_although_the_last_tier_is_down(source, tmp_path):
     assert report.served.failed_after_escalation == 13
 
 
+def test_a_steady_load_has_no_burst_at_the_start_of_a_minute():
+    plan = autoscaled_plan(((1.0, 7.56),), case.plan())
+    start_s = T0 // 60 * 60 + 1
+    running = RunningTotals(plan, start_s)
+
+    for second in range(1, 140):
+        now_s = start_s + second
+        for answer in answers_at([now_s - T0 - 0.5] * 12):
+            running.add(answer, now_s - 0.5)
+        for node in plan.nodes:
+            running.add(NodeSpan(node.node_type, node.count, node.usd_per_hour, now_s - 1, now_s), now_s)
+
+    assert [minute.rate_per_s for minute in live_view(running, now_s).timeline.minutes] == pytest.approx([12] * 3)
+
+
 def test_a_window_says_what_it_covers_after_a_start():
     minute, hour, _ = live_view(counted(answers_at([1, 2, 3]), T0), T0 + 120).windows
 
@@ -112,7 +128,7 @@ def test_a_step_in_the_saving_has_its_reason(queries, reason):
     plan = plan.model_copy(update={"baseline": baseline, "loads": loads})
     running = counted(answers_at(np.linspace(1, 100, queries).tolist()), T0, plan)
 
-    assert any(note.endswith(reason) for note in live_view(running, T0 + 100).window("all").notes)
+    assert any(note.endswith(reason) for note in live_view(running, T0 + 100).window("all").baseline_notes)
     assert reason in render_html(report_so_far(running))
 
 

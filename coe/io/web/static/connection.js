@@ -112,9 +112,13 @@ const pageLinks = pages => Object.entries(pages).map(([name, {path, title}]) =>
   h("a", {href: token ? "?page=" + name : path}, title));
 
 async function showLinkedPage({path, title}) {
+  clearTimeout(nextRequest);
   const reply = await receiveLatest(path);
   if (!reply) return;
-  if (!reply.status || reply.status === 401) return showState(troubleWith(reply));
+
+  const isTemporary = !reply.status || reply.status >= 502;
+  if (isTemporary) nextRequest = setTimeout(look, EVERY_MS);
+  if (isTemporary || reply.status === 401) return showState(troubleWith(reply));
 
   clearInterval(ageTimer);
   look = () => {};

@@ -59,8 +59,10 @@ const usd = x => !isKnown(x) ? none : (x < 0 ? "−$" : "$") + (Math.abs(x) >= 9
 const perMillion = usd_per_1k => usd(isKnown(usd_per_1k) ? 1000 * usd_per_1k : null);
 const seconds = t => !isKnown(t) ? none : t < 1 ? figure(1000 * t) + " ms" : figure(t) + " s";
 const span = t => t < 120 ? Math.round(t) + " s" : t < 7200 ? Math.round(t / 60) + " min" : t < 172800 ? Math.round(t / 3600) + " h" : Math.round(t / 86400) + " days";
-const clock = (at_s, withDay) => new Date(1000 * at_s).toLocaleString("en-GB", withDay ? {day: "numeric", month: "short", hour: "2-digit", minute: "2-digit"} : {hour: "2-digit", minute: "2-digit"});
-const day = at_s => new Date(1000 * at_s).toLocaleString("en-GB", {day: "numeric", month: "short"});
+// Times are in UTC, like those in alerts and reports.
+const inUtc = (at_s, parts) => new Date(1000 * at_s).toLocaleString("en-GB", {...parts, timeZone: "UTC"});
+const DAY = {day: "numeric", month: "short"}, TIME = {hour: "2-digit", minute: "2-digit"};
+const clock = (at_s, withDay) => inUtc(at_s, withDay ? {...DAY, ...TIME} : TIME) + " UTC";
 const plural = (n, one, more = one + "s") => `${many(n)} ${n === 1 ? one : more}`;
 
 // --- The address holds what is shown, so that a link shows the same to others.

@@ -46,8 +46,6 @@ def served_summary(
     comparison: Comparison,
     speeds: Sequence[Speed],
     quality: Quality,
-    *,
-    is_simulated: bool = False,
 ) -> Summary:
     """Return the summary of a window of service.
 
@@ -58,7 +56,6 @@ def served_summary(
         comparison: The bill beside the baseline.
         speeds: The measured speeds of the deployments.
         quality: What is known of the answers' accuracy.
-        is_simulated: Whether the traffic comes from the simulator.
     """
     planned = planned_summary(comparison.plan)
     if not usage.window.seconds:
@@ -68,28 +65,44 @@ def served_summary(
     has_real_prices = not (is_stand_in(plan) or has_estimated_price(plan))
     is_metered = has_real_prices and month.mistakes_usd is None
     spending = Evidence("measured" if is_metered else "estimated", f"over {formatting.duration(usage.window.seconds)}")
+    cost = cost_figure("cost", month.usd, usage.rate_per_s, SIMULATED if usage.window.is_simulated else spending)
+    if usage.served_per_s > (1 + SAME) * usage.rate_per_s:
+        cost = cost.model_copy(update={"detail": f"{cost.detail} with the start-up"})
+
     baseline = _baseline(comparison, usage)
-
-    cost = cost_figure("cost", month.usd, comparison.load_per_s, SIMULATED if is_simulated else spending)
-    if comparison.load_per_s > (1 + SAME) * usage.rate_per_s:  # the bill's own figure includes that time
-        cost = cost.model_copy(update={"detail": f"{cost.detail} after the start-up"})
-
     flow = tier_flow(plan, usage)
-    reach = flow.reach
-    traffic = SIMULATED if is_simulated else _measured_on(flow.queries)
+    requests = usage.totals.requests
+
+    tiers, escalated = planned.tiers, planned.escalated
+    if flow.reach is not None:
+        tiers = summary_tiers(plan, [reached / requests for reached in flow.reached])
+        queries = "queries" if flow.queries == requests else "decided queries"
+        escalated = escalated_figure(plan.cascade, flow.reach, _from_traffic(usage, flow.queries), queries)
 
     return Summary(
-        tiers=planned.tiers if reach is None else summary_tiers(plan, reach),
+        tiers=tiers,
         cost=cost,
-        usd_per_million=usd_per_million(month.usd, comparison.load_per_s),
+        usd_per_million=usd_per_million(month.usd, usage.rate_per_s),
         baseline=baseline,
         saved_usd_per_month=None if baseline is None else baseline.value - month.usd,
-        escalated=planned.escalated if reach is None else escalated_figure(plan.cascade, reach, traffic),
+        failed=_failed(usage),
+        escalated=escalated,
         utilization=_highest_utilization(plan, comparison.plan, usage, speeds),
         accuracy=_served_accuracy(plan, quality) or planned.accuracy,
         guarantee=" ".join(filter(None, [planned.guarantee, _uncovered(plan, usage)])),
         costs=with_other_costs(plan, month, _rents(plan, bill)),
     )
+
+
+def _failed(usage: Usage) -> SummaryFigure | None:
+    totals = usage.totals
+    if not totals.failed:
+        return None
+
+    share = totals.failed / totals.requests
+    text = f"{significant(100 * share)}%"
+    evidence = _from_traffic(usage, totals.requests)
+    return SummaryFigure(name="failed", value=share, text=text, detail="of all queries", **evidence._asdict())
 
 
 def _uncovered(plan: Plan, usage: Usage) -> str:
@@ -100,6 +113,10 @@ def _uncovered(plan: Plan, usage: Usage) -> str:
 
     answers = "1 degraded answer" if degraded == 1 else f"{degraded:,} degraded answers"
     return f"This does not cover {answers} of {usage.totals.answers:,}."
+
+
+def _from_traffic(usage: Usage, queries: int) -> Evidence:
+    return SIMULATED if usage.window.is_simulated else _measured_on(queries)
 
 
 def _measured_on(count: int, singular: str = "query", plural: str = "queries") -> Evidence:
@@ -113,10 +130,10 @@ def _baseline(comparison: Comparison, usage: Usage) -> SummaryFigure | None:
     if not usage.answers:
         return None
     if not is_underused(plan, load_per_s):
-        return baseline_figure(comparison.month, load_per_s)
+        return baseline_figure(comparison.month, usage.rate_per_s)
 
     basis = "as a lower bound" if is_rounded_down(plan, load_per_s) else "at this load"
-    return baseline_figure(downsized_month(plan, comparison.month, load_per_s), load_per_s, basis)
+    return baseline_figure(downsized_month(plan, comparison.month, load_per_s), usage.rate_per_s, basis)
 
 
 def _rents(plan: Plan, bill: Bill) -> list[SummaryCost]:

@@ -47,6 +47,12 @@ def describe_missed_slo(latency: Latency | None, answered: int, requests: int) -
     return f"MISSED the SLO: {observed} (target: {formatting.seconds(latency.promised_s)})."
 
 
+def load_warning(latency: Latency | None, answered: int) -> Iterator[str]:
+    """Yield a warning if so many queries failed that the answers do not show the load."""
+    if latency is not None and latency.observed_s is None and answered:
+        yield "The load below counts only the answers, so do not rely on its saving."
+
+
 def missed_slos(reports: Iterable[Report]) -> Iterator[str]:
     """Yield a sentence for each of several plans that missed its SLO."""
     for report in reports:
@@ -62,8 +68,7 @@ def _missed_slo(report: Report, latency: Latency, failures: Failures) -> Iterato
         yield _likely_cause(report)
         return
 
-    if served.answered:
-        yield "The load below counts only the answers, so do not rely on its saving."
+    yield from load_warning(latency, served.answered)
 
     if 2 * failures.unreceived > served.failed:
         why = f"the service was down or unreachable; no router recorded {failures.unreceived:,} of the queries"
@@ -110,8 +115,7 @@ def _likely_cause(report: Report) -> str:
         )
         for row in report.calls
     )
-    decided = served.answered + served.failed_after_escalation
-    tiers = [TierSeen((tier.accepted or 0.0) * decided, tier.reach_predicted) for tier in report.tiers]
+    tiers = [TierSeen((tier.accepted or 0.0) * served.decided, tier.reach_predicted) for tier in report.tiers]
 
     arriving_per_s = served.rate_per_s * served.requests / max(1, served.answered)
     is_autoscaled = report.timeline is not None

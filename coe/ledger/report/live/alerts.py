@@ -4,6 +4,7 @@ from __future__ import annotations
 
 from collections.abc import Callable, Iterator, Mapping
 from functools import partial
+from typing import NamedTuple
 
 from coe.cost import formatting
 from coe.ledger.report.findings.causes import CallsSeen, TierSeen, likely_cause
@@ -86,7 +87,7 @@ def _voter_alerts(running: RunningTotals) -> Iterator[Alert]:
         if latest is None or not latest.without[voters]:
             continue
 
-        since = _ongoing_since(running, partial(_has_answers_without, voters))
+        since = _since(_ongoing(running, partial(_answers_without, voters)).since_s)
         text = (
             f"{voters} is down{since}. The cascade that is certified without it answers, and escalates about "
             f"{outage.escalated:.0%} of the queries instead of {running.plan.stats.reach[-1]:.0%}."
@@ -94,8 +95,8 @@ def _voter_alerts(running: RunningTotals) -> Iterator[Alert]:
         yield Alert(kind="voter_down", subject=voters, text=text)
 
 
-def _has_answers_without(voters: str, minute: Sums) -> bool:
-    return minute.without[voters] > 0
+def _answers_without(voters: str, minute: Sums) -> int:
+    return minute.without[voters]
 
 
 def _describe_tightening(audits: Audited, minute: LiveWindow) -> str:
@@ -113,16 +114,16 @@ def _describe_tightening(audits: Audited, minute: LiveWindow) -> str:
 def _query_problems(running: RunningTotals, hour: LiveWindow) -> Iterator[tuple[AlertKind, str]]:
     """Describe the failed, uncertified and late queries of the last hour."""
     if hour.failed:
-        since = _ongoing_since(running, lambda minute: minute.failed > 0)
+        since = _ongoing(running, lambda minute: minute.failed).as_part_of(hour.failed)
         share = formatting.percent(hour.failed / hour.requests)
         yield "failed_queries", f"{hour.failed} of {hour.requests} queries in the last hour failed ({share}){since}"
 
     fallbacks = sum(tier.fallback for tier in hour.tiers)
     if fallbacks > TOLERATED_SHARE * hour.requests:
-        since = _ongoing_since(running, lambda minute: any(minute.fallback))
+        since = _ongoing(running, lambda minute: sum(minute.fallback)).as_part_of(fallbacks)
         text = (
-            f"{fallbacks} of {hour.requests} answers in the last hour came from models that disagreed, because the "
-            f"next tier was late, full or failed; the certificate does not cover them{since}"
+            f"{fallbacks} of {hour.answers} answers in the last hour came from models that disagreed{since}. The "
+            "next tier was late, full or failed, and the certificate does not cover them"
         )
         yield "degraded_answers", text
 
@@ -135,23 +136,37 @@ def _query_problems(running: RunningTotals, hour: LiveWindow) -> Iterator[tuple[
     # If over 1% failed, there is no p99, and the first alert says how many.
     limits_p99 = running.plan.workload.latency_quantile >= 0.99
     if limits_p99 and hour.requests >= MIN_REQUESTS and hour.p99_s is not None and hour.p99_s > slo_s:
+        since = _since(_ongoing(running, is_late).since_s)
         text = (
             f"The p99 latency in the last hour was {formatting.seconds(hour.p99_s)}, "
-            f"{formatting.seconds(hour.p99_s - slo_s)} above the SLO{_ongoing_since(running, is_late)}"
+            f"{formatting.seconds(hour.p99_s - slo_s)} above the SLO"
         )
-        yield "latency", text
+        yield "latency", f"{text}. It is still too high{since}" if since else text
 
 
-def _ongoing_since(running: RunningTotals, has_problem: Callable[[Sums], bool]) -> str:
-    """Say since when every minute with queries has had a problem; empty if the latest one does not."""
-    since_s = None
+class _Ongoing(NamedTuple):
+    """The start of a problem that lasts, and the queries that it has affected since."""
+
+    since_s: float | None = None
+    queries: int = 0
+
+    def as_part_of(self, total: int) -> str:
+        """Continue a sentence on a number of queries, which may include those of earlier problems."""
+        if self.since_s is None or self.queries >= total:
+            return _since(self.since_s)
+        return f", {self.queries} of them since {formatting.moment(self.since_s)}"
+
+
+def _ongoing(running: RunningTotals, count_affected: Callable[[Sums], int]) -> _Ongoing:
+    """Return the run of minutes with a problem that ends with the latest one. Those without queries do not end it."""
+    ongoing = _Ongoing()
     for start_s, minute in running.minutes():
         if not minute.requests:
             continue
-        if not has_problem(minute):
+        if not (affected := count_affected(minute)):
             break
-        since_s = max(start_s, running.started_s)
-    return _since(since_s)
+        ongoing = _Ongoing(max(start_s, running.started_s), ongoing.queries + affected)
+    return ongoing
 
 
 def _since(moment_s: float | None) -> str:
@@ -208,4 +223,4 @@ def _cause(running: RunningTotals, view: LiveView, raised: Mapping[str, str], pe
         return advice
 
     recorded = "; ".join(f"{cause.description} ({queries:,})" for cause, queries in counts.items())
-    return f"Recorded: {recorded}. {advice}"
+    return f"Recorded in the last {window.name}: {recorded}. {advice}"

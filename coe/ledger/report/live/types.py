@@ -178,10 +178,14 @@ class LiveWindow(FrozenModel):
     """What is saved at the load of this window: the answer, and the rest of the sentence."""
     notes: tuple[str, ...] = ()
     """What one has to know beside it."""
+    baseline_notes: tuple[str, ...] = ()
+    """How the baseline and the saving are priced, the most important first."""
     latency_s: NotNegative | None = None
     """Time within which the promised share of the requests was answered; None where fewer were."""
     shortfall: str = ""
     """If the window missed the SLO, the sentence that the page shows before `headline`."""
+    warnings: tuple[str, ...] = ()
+    """The sentences that follow it, as in a report."""
     course: tuple[LiveMoment, ...] = ()
     """The window step by step. The time since the start reaches back three days at most."""
 
@@ -194,6 +198,7 @@ class LiveView(FrozenModel):
     plan: Name
     plan_fingerprint: str
     router: str
+    is_simulated: bool = False
     routers: Count
     """The number of such views that make up the service and share its rent: 1 unless a single router was asked."""
     routers_covered: Count = 1

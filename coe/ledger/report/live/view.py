@@ -19,11 +19,11 @@ from coe.ledger.report.findings.against_plan import rule_in_words
 from coe.ledger.report.findings.headline import below_headline, headline
 from coe.ledger.report.findings.latency import running_latency
 from coe.ledger.report.findings.monitoring import needs_monitoring, not_monitored, shadow_findings, shift_alert
-from coe.ledger.report.findings.notes import LOCAL_RUN, hourly_load_notes, startup_notes
+from coe.ledger.report.findings.notes import LOCAL_RUN, hourly_load_notes, sharing_notes, startup_notes
 from coe.ledger.report.findings.quality import Quality, claimed
 from coe.ledger.report.findings.replanning import replanning, speed_rows
 from coe.ledger.report.findings.served_summary import served_summary, utilization
-from coe.ledger.report.findings.shortfall import describe_missed_slo
+from coe.ledger.report.findings.shortfall import describe_missed_slo, load_warning, misses_slo
 from coe.ledger.report.live.alerts import alerts
 from coe.ledger.report.live.course import course
 from coe.ledger.report.live.overdue import Overdue, describe_overdue
@@ -47,9 +47,6 @@ from coe.types.sums import HOUR_S
 
 PERIODS: dict[WindowName, str] = {"minute": "in the last minute", "hour": "in the last hour", "all": "since startup"}
 LENGTHS_S: dict[WindowName, float] = {"minute": MINUTE_S, "hour": HOUR_S}
-
-SIMULATED_ROUTER = "simulated"
-"""The router's name in `coe simulate --page`, which runs no audits even if the project has them."""
 
 
 def live_view(
@@ -83,13 +80,13 @@ def live_view(
     """
     plan = running.plan
     total = running.total()
-    is_simulated = router == SIMULATED_ROUTER
+    is_simulated = running.is_simulated
     facts = running.facts
     speeds = [] if is_simulated else measure_speeds(plan, total.calls, facts.simulated, full_batches=facts.full_batches)
     advice = None if is_simulated else _replanning(running, speeds, now_s)
     audits = audits or audits_so_far(running)
 
-    findings = _Findings(speeds, advice, audits, is_simulated)
+    findings = _Findings(speeds, advice, audits)
     windows = tuple(_window(running, name, now_s, findings) for name in PERIODS)
     if has_charts:
         windows = tuple(w.model_copy(update={"course": tuple(course(running, w.name, now_s))}) for w in windows)
@@ -106,6 +103,7 @@ def live_view(
         plan=plan.name,
         plan_fingerprint=plan.fingerprint(),
         router=router,
+        is_simulated=is_simulated,
         routers=running.routers,
         baseline=None if plan.baseline is None else f"{plan.baseline.member} on {plan.baseline.node_type}",
         now_s=now_s,
@@ -152,8 +150,8 @@ def _replanning(running: RunningTotals, speeds: Sequence[Speed], now_s: float) -
     """Return the advice to plan again, from the speeds since the start and the queries of the last hour."""
     plan = running.plan
     _, hour = running.window(HOUR_S, now_s)
-    misses_slo = hour.answers_within()[plan.workload.latency_s] < plan.workload.latency_quantile * hour.requests
-    return replanning(plan, speeds, measure_reach(plan, hour), misses_slo=misses_slo)
+    is_missed = hour.answers_within()[plan.workload.latency_s] < plan.workload.latency_quantile * hour.requests
+    return replanning(plan, speeds, measure_reach(plan, hour), misses_slo=is_missed)
 
 
 # --- One window ---
@@ -165,12 +163,11 @@ class _Findings(NamedTuple):
     speeds: Sequence[Speed]
     advice: Replanning | None
     audits: Audited | None
-    is_simulated: bool
 
 
 def _window(running: RunningTotals, name: WindowName, now_s: float, findings: _Findings) -> LiveWindow:
     plan = running.plan
-    speeds, advice, audits, is_simulated = findings
+    speeds, advice, audits = findings
     if name == "all":
         sums = running.total()
         usage = running.usage(now_s)
@@ -188,6 +185,7 @@ def _window(running: RunningTotals, name: WindowName, now_s: float, findings: _F
     seconds = usage.window.seconds
     is_partial = now_s - running.started_s < LENGTHS_S.get(name, 0.0)
     latencies = sums.response_times()
+    latency = running_latency(plan, sums)
     return LiveWindow(
         name=name,
         is_partial=is_partial,
@@ -207,19 +205,19 @@ def _window(running: RunningTotals, name: WindowName, now_s: float, findings: _F
         costs=_costs(comparison, usage, bill.usage_usd, own_usd),
         month=comparison.month,
         baseline=comparison.baseline,
-        summary=served_summary(
-            plan, usage, bill, comparison, speeds, Quality(audits=audits), is_simulated=is_simulated
-        ),
+        summary=served_summary(plan, usage, bill, comparison, speeds, Quality(audits=audits)),
         is_saving=sums.answers > 0 and _is_saving(comparison),
         saving=verdict.sentence,
         headline=verdict,
-        shortfall=describe_missed_slo(running_latency(plan, sums), sums.answers, sums.requests),
+        shortfall=describe_missed_slo(latency, sums.answers, sums.requests),
+        warnings=tuple(load_warning(latency, sums.answers)),
         notes=(
             *_shadow_notes(running, now_s),
-            *_period_notes(comparison.plan, usage, name, is_partial=is_partial, is_simulated=is_simulated),
-            *_cost_notes(comparison, usage),
+            *_period_notes(comparison.plan, usage, name, is_partial=is_partial),
+            *([LOCAL_RUN] if is_local(plan) else []),
             *filter(None, [advice and advice.text]),
         ),
+        baseline_notes=tuple(_baseline_notes(comparison, usage, may_shrink=not misses_slo(latency))),
     )
 
 
@@ -236,31 +234,26 @@ def _shadow_notes(running: RunningTotals, now_s: float) -> Iterator[str]:
         yield from shadow_findings(running.plan, running.usage(now_s), audits_so_far(running))
 
 
-def _load_per_s(usage: Usage) -> float:
-    """Return the load of the service. Failed queries count, so that an overloaded one is not advised to shrink."""
-    return usage.routers * usage.totals.requests / usage.served_s if usage.served_s else 0.0
-
-
-def _period_notes(plan: Plan, usage: Usage, name: WindowName, *, is_partial: bool, is_simulated: bool) -> Iterator[str]:
-    """Yield the load, and the time that the window really covers."""
+def _period_notes(plan: Plan, usage: Usage, name: WindowName, *, is_partial: bool) -> Iterator[str]:
+    """Yield the load that the saving rests on, and the time that the window really covers."""
     length = formatting.duration(usage.window.seconds)
     period = f"in the last {length}" if is_partial else PERIODS[name]
+    subject = "Answered" if usage.totals.failed else "Mean load"
     label = "planned for" if plan.month is None else "planned peak:"
     planned = significant(plan.workload.rate_per_s, 4)
-    yield f"Mean load {period}: {significant(_load_per_s(usage))} queries/s ({label} {planned})."
+    yield f"{subject} {period}: {significant(usage.served_per_s)} queries/s ({label} {planned})."
 
-    if is_partial and not is_simulated:
+    if is_partial and not usage.window.is_simulated:
         yield f"The figures begin at the last start or update; for earlier queries, run `{Command('report', '--all')}`."
 
 
-def _cost_notes(comparison: Comparison, usage: Usage) -> Iterator[str]:
+def _baseline_notes(comparison: Comparison, usage: Usage, *, may_shrink: bool) -> Iterator[str]:
     plan = comparison.plan
-    if is_local(plan):
-        yield LOCAL_RUN
+    yield from below_headline(plan, comparison.month, comparison.load_per_s, may_shrink=may_shrink)
     if comparison.baseline is not None and comparison.baseline.sizing:
         yield comparison.baseline.sizing
 
-    yield from below_headline(plan, comparison.month, _load_per_s(usage))
+    yield from sharing_notes(plan, usage)
     yield from baseline_scaling_notes(plan)
     yield from hourly_load_notes(plan, usage)
     yield from startup_notes(usage)

@@ -15,6 +15,8 @@ from coe.types.sums import HOUR_S
 MAX_MINUTES = 180
 """A longer report has only hourly figures."""
 LIVE_MINUTES = 60
+MIN_MINUTE_S = 15.0
+"""The shortest part of a minute that is listed. In a sliver, a few queries would look like a burst."""
 
 
 def is_autoscaled(plan: Plan) -> bool:
@@ -45,7 +47,8 @@ def build_timeline(plan: Plan, activity: Activity, *, is_live: bool = False) -> 
 
     minutes: tuple[Interval, ...] = ()
     if activity.minutes is not None and (is_live or len(activity.minutes.by_start) <= MAX_MINUTES):
-        minutes = _intervals(plan, activity.minutes, LIVE_MINUTES if is_live else None)
+        intervals = _intervals(plan, activity.minutes, LIVE_MINUTES if is_live else None)
+        minutes = tuple(minute for minute in intervals if minute.seconds >= MIN_MINUTE_S)
 
     return Timeline(
         hours=_intervals(plan, activity.hours, PLOTTED_HOURS if is_live else None),

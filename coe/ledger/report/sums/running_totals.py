@@ -162,6 +162,7 @@ class RunningTotals:
         plan: The served plan.
         started_s: The start of the service, on the records' clock.
         routers: The number of routers, if these are the sums of only one. Defaults to the plan's.
+        is_simulated: Whether the records come from the simulator.
 
     Attributes:
         audits: The counts of the audits.
@@ -172,8 +173,9 @@ class RunningTotals:
         no_sums: Returns empty sums for this plan.
     """
 
-    def __init__(self, plan: Plan, started_s: float, routers: int | None = None) -> None:
+    def __init__(self, plan: Plan, started_s: float, routers: int | None = None, *, is_simulated: bool = False) -> None:
         self.plan = plan
+        self.is_simulated = is_simulated
         self.started_s = started_s
         self.routers = routers or plan.router.replicas
         self.audits = AuditSums(plan.cascade)
@@ -194,6 +196,8 @@ class RunningTotals:
 
         self._buffered = self.no_sums()
         self._buffered_answers: list[Answer] = []
+        self._buffer_until_s = started_s
+        """The end of the clock's current minute. `activity` counts a whole batch in one such minute."""
 
         self._latest_spans = {
             node.node_type: NodeSpan(node.node_type, node.count, node.usd_per_hour, started_s, started_s)
@@ -213,7 +217,8 @@ class RunningTotals:
 
     def add(self, record: Record, now_s: float) -> None:
         """Count a record that was made at `now_s`. Raises `InvalidInput` if it does not fit the plan."""
-        if self._minute.is_due(now_s) or len(self._buffered_answers) >= MAX_BUFFERED_ANSWERS:
+        is_due = self._minute.is_due(now_s) or now_s >= self._buffer_until_s
+        if is_due or len(self._buffered_answers) >= MAX_BUFFERED_ANSWERS:
             self._advance(now_s)
 
         if isinstance(record, Answer) and record.status == STARTING:
@@ -275,6 +280,8 @@ class RunningTotals:
 
     def _advance(self, now_s: float) -> None:
         self.flush()
+        self._buffer_until_s = (now_s // MINUTE_S + 1) * MINUTE_S
+
         if self._minute.is_due(now_s):
             self._hour.current.merge(self._minute.current)
         if self._hour.is_due(now_s):
@@ -343,16 +350,14 @@ class RunningTotals:
 
     def usage(self, until_s: float) -> Usage:
         """Return what is billed since the start."""
-        window = TimeWindow(start_s=self.started_s, end_s=until_s, source="ledger")
-        return self._usage(window, self.total(), self._node_time(until_s))
+        return self._usage(self.started_s, until_s, self.total(), self._node_time(until_s))
 
     def recent_usage(self, since_s: float, until_s: float, sums: Sums) -> Usage:
         """Return what is billed in a recent period, given its sums."""
-        nodes = self._recent_node_time(since_s, until_s)
-        window = TimeWindow(start_s=since_s, end_s=until_s, source="ledger")
-        return self._usage(window, sums, nodes)
+        return self._usage(since_s, until_s, sums, self._recent_node_time(since_s, until_s))
 
-    def _usage(self, window: TimeWindow, sums: Sums, nodes: dict[str, NodeTime]) -> Usage:
+    def _usage(self, since_s: float, until_s: float, sums: Sums, nodes: dict[str, NodeTime]) -> Usage:
+        window = TimeWindow(start_s=since_s, end_s=until_s, source="simulation" if self.is_simulated else "ledger")
         fallbacks = dict(enumerate(sums.fallback))
         return Usage(window, sums, nodes, self.activity, routers=self.routers, facts=self.facts, fallbacks=fallbacks)
 

@@ -12,7 +12,7 @@ from coe.ledger.report.views.dissent import sections_with_dissent
 from coe.ledger.report.views.drawing import palette_css
 from coe.ledger.report.views.plots import CSS as PLOTS_CSS
 from coe.ledger.report.views.plots import report_plots
-from coe.ledger.report.views.sections import Section, Table, TableRow, cascade, traffic
+from coe.ledger.report.views.sections import Section, Table, TableRow, cascade, latency_evidence, traffic
 
 CSS = (
     palette_css()
@@ -27,7 +27,7 @@ header,section,footer{min-width:0}
 .name{margin:0;color:var(--soft);font-size:17px;font-weight:600}
 h1{margin:2px 0 10px;font-size:clamp(21px,3.4vw,32px);line-height:1.2;letter-spacing:-.02em;text-wrap:balance}
 .sub{margin:0 0 22px;color:var(--soft)}
-.fault{margin:0;padding:2px 12px;border-left:4px solid var(--bad)}
+.fault{margin:0;padding:2px 12px;border-left:4px solid var(--bad);overflow-wrap:anywhere}
 .fault+.sub,.warning+.sub{margin-top:14px}
 .warning{margin:0;padding:2px 12px;border-left:4px solid var(--tier2);overflow-wrap:anywhere}
 code{font:.92em ui-monospace,SFMono-Regular,Menlo,Consolas,monospace}
@@ -69,7 +69,8 @@ footer{color:var(--soft);font-size:12px;text-align:center;padding-top:4px}
 @media screen and (max-width:700px){main{padding:24px 12px}section{padding:16px}
  .cards{grid-template-columns:repeat(auto-fit,minmax(150px,1fr))}.value{font-size:24px}
  thead{display:none}tr{display:block;padding:8px 0;border-bottom:1px solid var(--line)}tbody tr:last-child{border-bottom:0}
- td,td.l{display:flex;justify-content:space-between;gap:14px;border:0!important;padding:2px 0;text-align:right}
+ td,td.l{display:flex;justify-content:space-between;gap:14px;border:0!important;padding:2px 0;text-align:right;
+  overflow-wrap:anywhere}
  td::before{content:attr(data-of);color:var(--soft);text-align:left;flex:none}
  td:first-child{font-weight:600}td::before{font-weight:400}td:empty{display:none}}
 @media print{body{background:none;font-size:11pt}main{padding:0;max-width:none;gap:12px}section,.card{break-inside:avoid}}
@@ -149,7 +150,7 @@ def _cards(report: Report) -> str:
 
 def _each_card(report: Report) -> Iterator[str]:
     """Yield a card for each figure of the summary, and one for the latency."""
-    tone = {p.name: {True: "good", False: "bad", None: ""}[p.kept] for p in report.promises}
+    tone = {p.name: {True: "good", False: "bad", None: ""}[p.kept] for p in report.promises} | {"failed": "bad"}
     for figure in [] if report.summary is None else report.summary.figures:
         yield card(figure.name, figure.text, figure.detail, tone.get(figure.name, ""), figure.evidence)
 
@@ -158,7 +159,7 @@ def _each_card(report: Report) -> Iterator[str]:
         label = f"p{100 * latency.quantile:.4g} latency"
         value = "never" if latency.observed_s is None else formatting.seconds(latency.observed_s)
         slo = f"(SLO: {formatting.seconds(latency.promised_s)})"
-        yield card(label, value, slo, tone["latency"], f"measured at the {latency.source}")
+        yield card(label, value, slo, tone["latency"], latency_evidence(report.window, latency))
 
 
 def card(label: str, value: str, detail: str, tone: str, evidence: str = "") -> str:

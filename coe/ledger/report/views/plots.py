@@ -19,6 +19,7 @@ from coe.ledger.report.views.latency_plot import latency_plot
 from coe.ledger.report.views.timeline_view import timeline_plot
 
 CSS = """
+figure{--unused:repeating-linear-gradient(135deg,var(--single) 0 2px,var(--router) 2px 6px)}
 .bar{display:grid;grid:"of track worth"/minmax(0,14em) 1fr 6.5em;gap:2px 14px;align-items:center;margin:0 0 9px;font-size:13.5px}
 .of{grid-area:of;overflow-wrap:anywhere}
 .worth{grid-area:worth;font-weight:650;text-align:right}
@@ -110,7 +111,7 @@ def _savings(report: Report) -> str:
         return ""
     parts = [(f"tier {t.tier + 1}", tier_color(t.tier), t.usd_per_1k or 0.0) for t in report.tiers]
     router, idle = (1000 * sum(getattr(n, key) for n in report.nodes) / answers for key in ("usd_router", "usd_idle"))
-    parts += [("router", "router", router), ("idle", "idle", max(0.0, idle))]
+    parts += [("router", "router", router), ("idle", "unused", max(0.0, idle))]
     single_per_1k, _ = report.baseline_usd_per_1k
     single_usd = single_per_1k or 0.0
     widest = max(sum(usd for _, _, usd in parts), single_usd)
@@ -170,7 +171,7 @@ def _nodes(report: Report) -> str:
     for node, worth in zip(nodes, formatting.usd_column([n.usd for n in nodes]), strict=True):
         calls = [c for c in report.calls if c.node_type == node.node_type and c.usd > 0]
         parts = [(c.member, tier_color(c.tier), c.usd) for c in calls]
-        parts += [("router", "router", node.usd_router), ("idle", "idle", max(0.0, node.usd_idle))]
+        parts += [("router", "router", node.usd_router), ("idle", "unused", max(0.0, node.usd_idle))]
         key |= {_of_tier(name, calls): colour for name, colour, usd in parts if usd > 0}
         name = node.node_type if report.timeline is not None else f"{node.planned} × {node.node_type}"
         rows.append(bar(name, stacked(parts, widest), worth))
@@ -199,27 +200,34 @@ def _members(report: Report) -> str:
 
 
 def _tiers(report: Report) -> str:
-    """The share that each tier answers. The part that one passes on is the next one's whole bar."""
-    rows, tiers = [], [t for t in report.tiers if t.reach is not None]
-    for tier in tiers:
-        reach, accepted = tier.reach or 0.0, tier.accepted or 0.0
+    """Draw the share of all queries that each tier answers, and those that fell back or failed."""
+    served = report.served
+    if not served.requests:
+        return ""
+
+    decided = served.decided / served.requests
+    rows = []
+    for tier in report.tiers:
+        reach, accepted = (decided * (share or 0.0) for share in (tier.reach, tier.accepted))
+        is_last = tier is report.tiers[-1]
+        start = decided - reach
+
         parts = [
-            Part("answered here", tier_color(tier.tier), 1 - reach, accepted),
-            Part(
-                "not answered here" if tier is tiers[-1] else "escalated",
-                "idle",
-                1 - reach + accepted,
-                reach - accepted,
-            ),
+            Part("answered here", tier_color(tier.tier), start, accepted),
+            Part("not answered here" if is_last else "escalated", "idle", start + accepted, reach - accepted),
         ]
-        planned = [("planned escalation", min(0.998, 1 - tier.reach_predicted + tier.accepted_predicted))]
+        planned = min(0.998, decided * (1 - tier.reach_predicted + tier.accepted_predicted))
         name = f"tier {tier.tier + 1}: {' + '.join(tier.members)}"
-        rows.append(bar(name, parts, formatting.percent(accepted), planned if tier is not tiers[-1] else ()))
-    return (
-        bars(rows, note="Share of all queries that each tier answers. The vertical line marks the planned value.")
-        if rows
-        else ""
-    )
+        rows.append(bar(name, parts, formatting.percent(accepted), () if is_last else [("planned", planned)]))
+
+    accepted = decided * sum(tier.accepted or 0.0 for tier in report.tiers)
+    answered = served.answered / served.requests
+    others = (("fell back on an earlier tier", "router", accepted, answered), ("failed", "bad", answered, 1.0))
+    for name, color, start, end in others:
+        if round((end - start) * served.requests):
+            rows.append(bar(name, [Part(name, color, start, end - start)], formatting.percent(end - start)))
+
+    return bars(rows, note="Share of all queries that each tier answers. The vertical line marks the planned value.")
 
 
 def _accuracy(report: Report) -> str:

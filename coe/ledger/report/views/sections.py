@@ -10,7 +10,7 @@ from coe.cost.money import dollars
 from coe.cost.savings import SIGN_CONVENTION
 from coe.errors import Command
 from coe.ledger.report.findings.shortfall import remaining_cause
-from coe.ledger.report.types import BASES_IN_WORDS, PlannedAndMetered, Report, TierRow
+from coe.ledger.report.types import BASES_IN_WORDS, Latency, PlannedAndMetered, Report, TierRow, TimeWindow
 from coe.ledger.report.views import timeline_view
 from coe.types import CostLine
 from coe.types.billing import KINDS
@@ -119,7 +119,8 @@ def _savings(report: Report) -> Section:
         money = formatting.per_million_column([paid, planned, single])
         rows.append(TableRow((what, *money[:2], money[2] if single is not None else "-")))
     name = "single model" if against is None else against.in_words
-    table = Table(("cost of", "actual", "at the planned load", name), "lrrr", tuple(rows))
+    paid_title = "simulated" if report.window.is_simulated else "actual"
+    table = Table(("cost of", paid_title, "at the planned load", name), "lrrr", tuple(rows))
     sizing = "" if report.baseline is None else report.baseline.sizing
     return Section("savings", "Cost", table, (sizing,) if sizing else ())
 
@@ -216,9 +217,14 @@ def _tiers(report: Report) -> Section:
     figure_titles = [title for name in ("reach", "escalated", report.measure) for title in (name, f"planned {name}")]
     titles = ("tier", "models", "answers", "runs on", *figure_titles)
 
-    has_credit = report.decisions is not None and report.decisions.credit is not None
-    notes = ("The planned shares hold while the last tier has room. At a peak, fewer escalate.",) if has_credit else ()
-    return Section("tiers", "Tiers", Table(titles, "llllrrrrrr", tuple(rows), essential=(0, 1, 2, 4, 5, 8)), notes)
+    notes = []
+    if undecided := report.served.requests - report.served.decided:
+        notes.append(f"The table leaves out the {undecided:,} queries that failed before tier 1 had decided them.")
+    if report.decisions is not None and report.decisions.credit is not None:
+        notes.append("The planned shares hold while the last tier has room. At a peak, fewer escalate.")
+
+    table = Table(titles, "llllrrrrrr", tuple(rows), essential=(0, 1, 2, 4, 5, 8))
+    return Section("tiers", "Tiers", table, tuple(notes))
 
 
 def _tier_figures(tier: TierRow, *, is_last: bool) -> tuple[str, ...]:
@@ -332,8 +338,10 @@ def _predicted(report: Report) -> Section:
         verdict = "all have the same answer and tier" if same else f"{m.answers} answers and {m.tiers} tiers differ"
         example = "" if same else f" (first: {', '.join(m.examples)})"
         sentences.append(f"{m.compared:,} live answers compared with the offline cascade: {verdict}{example}.")
-    table = Table(("metric", "predicted", "measured", "difference"), "lrrr", rows)
-    return Section("predicted", "Predicted and measured", table, tuple(sentences))
+
+    observed = "simulated" if report.window.is_simulated else "measured"
+    table = Table(("metric", "predicted", observed, "difference"), "lrrr", rows)
+    return Section("predicted", f"Predicted and {observed}", table, tuple(sentences))
 
 
 def _pair(c: PlannedAndMetered) -> tuple[str, str]:
@@ -399,6 +407,11 @@ def _audits(report: Report) -> Section:
     return Section("audits", "Audits", Table(titles, "rrrrrrlrr", (TableRow(cells, tones[a.verdict]),)), says)
 
 
+def latency_evidence(window: TimeWindow, latency: Latency) -> str:
+    """Say where the latencies come from, such as ``measured at the router``."""
+    return "estimated in a simulation" if window.is_simulated else f"measured at the {latency.source}"
+
+
 def _latency(report: Report) -> Section:
     latency = report.latency
     if latency is None:
@@ -415,7 +428,7 @@ def _latency(report: Report) -> Section:
     )
     share = f"{100 * latency.quantile:.4g}%"
     titles = ("p50", "p95", "p99", "max", f"SLO for {share}", "planned bound", "within SLO")
-    return Section("latency", f"Latency, measured at the {latency.source}", Table(titles, "rrrrrrr", (row,)))
+    return Section("latency", f"Latency, {latency_evidence(report.window, latency)}", Table(titles, "rrrrrrr", (row,)))
 
 
 def _nodes(report: Report) -> Section:

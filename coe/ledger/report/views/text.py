@@ -52,7 +52,7 @@ def _shadow_verdict(report: Report) -> tuple[str, ...]:
 
 def _period(report: Report) -> str:
     span = formatting.span(report.window.start_s, report.window.end_s)
-    load = f"{significant(report.served.rate_per_s)} queries/s"
+    load = f"{significant(report.served.rate_per_s)} {'answers' if report.served.failed else 'queries'}/s"
     return f"Period: {span}, at {load} (planned: {significant(report.served.planned_rate_per_s, 4)})."
 
 

@@ -1,4 +1,6 @@
 // Why this one? Cost against accuracy of all that were tried.
+let pointedCandidate = null;  // its index; the chosen one is shown at first
+
 function whyNotCheaper(all, chosen, floor) {
   const cheaper = chosen && floor !== null ? all.filter(each => each.usd_per_1k < chosen.usd_per_1k && each.accuracy >= floor) : [];
   const unproven = cheaper.filter(each => each.is_certified === false).length, proven = cheaper.filter(each => each.is_certified).length;
@@ -26,14 +28,23 @@ function why() {
     return "";
   };
   const colour = each => each.is_chosen ? "var(--good)" : each.is_single ? "var(--bar)" : "var(--blue)";
+  const inWords = each => `${each.name}: ${view.measure} ${percent(each.accuracy, 1)}, ${perMillion(each.usd_per_1k)} per 1M queries`;
+  const pointed = all[pointedCandidate] ?? chosen ?? all[0];
   const dot = each => s("circle", {cx: x(each), cy: y(each.accuracy), r: each.is_chosen ? 6.5 : 3.8, fill: each.is_certified === false ? "var(--paper)" : colour(each), stroke: colour(each), "stroke-width": 1.5},
-    s("title", {}, `${each.name}: ${view.measure} ${percent(each.accuracy, 1)}, ${usd(1000 * each.usd_per_1k)} per 1M queries`));
+    s("title", {}, inWords(each)));
   const grid = [0, .5, 1].map(part => low + part * (top - low));
-  return h("section", {}, h("h2", {}, "Candidates"), s("svg", {width, height: height + 4, viewBox: `0 0 ${width} ${height + 4}`, role: "img",
-    "aria-label": all.map(each => `${each.name}: ${percent(each.accuracy, 1)}, ${usd(1000 * each.usd_per_1k)} per 1M`).join("; ")},
+  return h("section", {}, h("h2", {}, "Candidates"), s("svg", {width, height: height + 4, viewBox: `0 0 ${width} ${height + 4}`, class: "candidates",
+    ...slider("Candidates, cheapest first", all.indexOf(pointed), all.length, inWords(pointed))},
     floor !== null && floor < top && s("rect", {x: left, y: y(top), width: width - left, height: Math.max(2, y(floor) - y(top)), fill: "var(--good-soft)"}),
     grid.map(value => [s("line", {x1: left, x2: width, y1: y(value), y2: y(value), stroke: "var(--line)"}), s("text", {x: 0, y: y(value) + 4}, percent(value, top - low < .05 ? 1 : 0))]),
     all.filter(each => !each.is_chosen).map(dot), chosen ? [dot(chosen), label(chosen, true)] : "", all.filter(each => each.is_single).map(each => each === chosen ? "" : label(each)),
-    s("text", {x: left, y: height}, `${usd(1000 * all[0].usd_per_1k)}`), s("text", {x: width, y: height, "text-anchor": "end"}, `${usd(1000 * all.at(-1).usd_per_1k)} per 1M`)),
-    h("p", {class: "small soft", style: "margin:8px 0 0"}, view.measure === "agreement" ? "Agreement with the reference model vs. compute cost. " : "Accuracy vs. compute cost. ", floor !== null ? "Green band: meets the target on the calibration split. " : "", whyNotCheaper(all, chosen, floor)));
+    s("circle", {cx: x(pointed), cy: y(pointed.accuracy), r: 8, fill: "none", stroke: "var(--ink)"}),
+    s("text", {x: left, y: height}, perMillion(all[0].usd_per_1k)), s("text", {x: (left + width) / 2 - 16, y: height, "text-anchor": "middle"}, "log scale"),
+    s("text", {x: width, y: height, "text-anchor": "end"}, `${perMillion(all.at(-1).usd_per_1k)} per 1M`)),
+    h("p", {class: "small", style: "margin:8px 0 0"}, outside(inWords(pointed))),
+    h("p", {class: "small soft", style: "margin:8px 0 0"}, view.measure === "agreement" ? "Agreement with the reference model vs. planned usage cost. " : "Accuracy vs. planned usage cost. ", floor !== null ? "Green band: meets the target on the calibration split. " : "", whyNotCheaper(all, chosen, floor)));
 }
+onArrowKeys(".candidates", (_, index) => {
+  pointedCandidate = index;
+  show();
+});

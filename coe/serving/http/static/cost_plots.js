@@ -26,36 +26,36 @@ function sources(breakdown, waterfall) {
     s("svg", {width: "100%", height: rows.length * rowHeight, role: "img", "aria-label": rows.map(row => `${row.name}: ${row.value}`).join("; ")}, shapes)];
 }
 
-// --- Nodes against load, above the cost per query: by the minute, or by the hour for the time since the start
+// --- Nodes against load: by the minute, or by the hour for the time since the start
 function fleet(timeline, w) {
   const isHourly = w.name === "all" && timeline.hours.length > 2, unit = isHourly ? "hour" : "minute";
-  const points = isHourly ? timeline.hours : timeline.minutes, step = isHourly ? 3600 : 60;
+  const points = isHourly ? timeline.hours : timeline.minutes;
   const title = h("h2", {}, "Nodes and load");
   if (points.length < 2) return [title, h("div", {class: "soft small"}, "plotted after two minutes")];
 
-  const first = points[0].start_s, end = points.at(-1).start_s + step, types = Object.keys(points.at(-1).nodes);
+  const course = points.map(point => ({...point, at_s: point.start_s, seconds: isHourly ? 3600 : 60}));
+  const axis = timeAxis(course), {step} = axis;
+  const types = [...new Set(course.flatMap(point => Object.keys(point.nodes)))];
   const nodesIn = (point, names) => names.reduce((sum, name) => sum + (point.nodes[name] ?? 0), 0);
-  const steps = (value, top) => "M0 100" + points.map(point =>
-    `V${(100 - 98 * Math.min(1, value(point) / top)).toFixed(1)}H${(100 * (point.start_s + step - first) / (end - first)).toFixed(2)}`).join("");
-  const plot = (height, label, ...shapes) => s("svg", {viewBox: "0 0 100 100", height, preserveAspectRatio: "none", style: "display:block;width:100%", role: "img", "aria-label": label}, shapes);
-  const ends = (...texts) => h("div", {class: "ends soft small"}, texts.map(text => h("span", {}, text)));
   const color = n => `color-mix(in srgb,${COLOURS[n % COLOURS.length]} 55%,var(--paper))`;
 
-  // The tallest stack is drawn first, and each lower one covers its bottom.
-  const maxNodes = Math.max(...points.map(point => nodesIn(point, types))) || 1, maxRate = Math.max(...points.map(point => point.rate_per_s)) || 1;
-  const stacks = types.map((_, n) => s("path", {d: steps(point => nodesIn(point, types.slice(0, n + 1)), maxNodes) + "V100Z", style: `fill:${color(n)}`})).reverse();
-  const loadLine = s("path", {d: steps(point => point.rate_per_s, maxRate), fill: "none", stroke: "var(--ink)", "stroke-width": 2, "vector-effect": "non-scaling-stroke"});
+  const nodeScale = linearScale(course.map(point => nodesIn(point, types)));
+  const loadScale = linearScale(course.map(point => point.rate_per_s));
 
-  // A step with hardly any queries would flatten all other costs.
-  const total = key => points.reduce((sum, point) => sum + point[key], 0), cost = point => 1000 * (point.usd_per_1k ?? 0);
-  const highest = Math.max(...points.map(cost)), maxCost = Math.min(highest, 4e6 * total("usd") / (total("answers") || 1)) || 1;
+  // The tallest stack is drawn first, and each lower one covers its bottom.
+  const stack = n => s("path", {d: axis.path(point => nodesIn(point, types.slice(0, n + 1)), nodeScale) + "V100H0Z", style: `fill:${color(n)};stroke:none`});
+  const shapes = [
+    ...types.map((_, n) => stack(n)).reverse(),
+    ...nodeScale.ticks.map(tick => level(nodeScale, tick, "grid")),
+    s("path", {d: axis.path(point => point.rate_per_s, loadScale), style: "stroke:var(--ink)"})];
+
+  const nodes = figure(nodesIn(step, types), 3);
+  const reading = `${nodes} ${nodes === "1" ? "node" : "nodes"}, ${figure(step.rate_per_s)} queries/s, ${perMillion(step.usd_per_1k)} per 1M queries`;
   const startup = timeline.startup;
 
-  return [title, ends(`area: nodes, up to ${figure(maxNodes)}`, `line: load, up to ${figure(maxRate)}/s`),
-    plot(130, `Nodes and load by the ${unit}`, ...stacks, loadLine),
-    h("div", {class: "key small"}, types.map((name, n) => h("span", {}, h("i", {style: `background:${color(n)}`}), outside(`${figure(points.at(-1).nodes[name], 2)} × ${name}`)))),
-    ends(`cost per 1M queries by the ${unit}, up to ${usd(maxCost)}${maxCost < highest ? " (higher values are cut off)" : ""}`),
-    plot(60, `Cost per million queries by the ${unit}`, s("path", {d: steps(cost, maxCost) + "V100Z", fill: "var(--good)", "fill-opacity": .45})),
-    ends(clock(first, isHourly), clock(end, isHourly)),
-    startup.nodes ? h("p", {class: "small soft", style: "margin:8px 0 0"}, `Nodes are billed from when they join the cluster. Starting ${plural(startup.nodes, "node")} cost an estimated ${usd(startup.usd)} more.`) : ""];
+  return [title,
+    ...framedPlot(axis, {label: `Nodes and load by the ${unit}`, reading, shapes, left: ticks(nodeScale, figure), right: ticks(loadScale, rate => `${figure(rate)}/s`)}),
+    h("p", {class: "small soft"}, `per ${unit} · area: nodes, left scale · line: load, right scale`),
+    h("div", {class: "key small"}, types.map((name, n) => h("span", {}, h("i", {style: `background:${color(n)}`}), outside(`${figure(step.nodes[name] ?? 0, 2)} × ${name}`)))),
+    startup.nodes ? h("p", {class: "small soft"}, `Nodes are billed from when they join the cluster. Starting ${plural(startup.nodes, "node")} cost an estimated ${usd(startup.usd)} more.`) : ""];
 }

@@ -5,11 +5,21 @@ function table(titles, rows) {
 }
 const closer = (id, title, ...kids) => h("details", {"data-key": id, open: isOpen(id)}, h("summary", {}, title), kids);
 
+// The bounds on the share of differing answers, against the guarantee and the alert threshold.
+function auditBar(a) {
+  const most = Math.min(1, Math.max(2 * a.alarm_above, 1.1 * Math.min(a.high, 4 * a.alarm_above), 1.2 * a.low)) || 1;
+  const at = share => 100 * Math.min(1, share / most);
+  const bounds = a.window_observed > 0 && h("i", {style: `left:${at(a.low)}%;width:${at(a.high) - at(a.low)}%`});
+
+  return [
+    h("div", {class: "span"}, bounds, a.promised !== null && h("b", {style: `left:${at(a.promised)}%`}), h("u", {style: `left:${at(a.alarm_above)}%`})),
+    h("div", {class: "ends small soft"}, h("span", {}, "0%"), h("span", {}, `${+(100 * most).toFixed(2)}% of the queries differ`))];
+}
+
 function audits(a) {
-  const most = Math.min(1, Math.max(2 * a.alarm_above, 1.1 * Math.min(a.high, 4 * a.alarm_above), 1.2 * a.low)) || 1, at = x => 100 * Math.min(1, x / most);
-  return closer("audits", "Audits", h("p", {class: a.verdict === "drift" ? "hot" : ""}, prose(a.says)),
-    h("div", {class: "span"}, h("i", {style: `left:${at(a.low)}%;width:${at(a.high) - at(a.low)}%`}), h("u", {style: `left:${at(a.alarm_above)}%`}), a.promised === null ? "" : h("b", {style: `left:${at(a.promised)}%`})),
-    h("p", {class: "small soft"}, (a.promised === null ? "" : `Green line: guarantee, ${percent(a.promised, 2)}. `) + `Red line: alert threshold, ${percent(a.alarm_above, 2)}. `
+  const bounds = a.window_observed ? `Blue bar: confidence bounds, ${percent(a.low, 2)} to ${percent(a.high, 2)}. ` : "No recent audits, so there are no bounds yet. ";
+  return closer("audits", "Audits", h("p", {class: a.verdict === "drift" ? "hot" : ""}, prose(a.says)), ...auditBar(a),
+    h("p", {class: "small soft"}, bounds + (a.promised === null ? "" : `Green line: guarantee, ${percent(a.promised, 2)}. `) + `Red line: alert threshold, ${percent(a.alarm_above, 2)}. `
       + `${many(a.observed)} queries compared, ${many(a.differing)} answered differently by the last tier; ${usd(a.usd)} spent (budget: ${usd(a.usd_per_hour)} per hour)`
       + (a.drift_since_s === null ? "" : `; drift first detected at ${clock(a.drift_since_s, true)}`)
       + (a.failed ? `; ${plural(a.failed, "audit")} failed` : "") + (a.skipped ? `; ${many(a.skipped)} skipped for lack of budget or time` : "")));

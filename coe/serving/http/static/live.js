@@ -18,12 +18,12 @@ function rangeLink(w) {
 
 // --- The summary, in the words of `coe check`, `coe plan` and `coe report`
 
-function figures({cost, baseline, escalated, utilization, accuracy}) {
+function figures({cost, baseline, failed, escalated, utilization, accuracy}) {
   const card = ({name, text, detail, kind, basis}) => h("div", {"data-key": name},
     h("dt", {}, name),
     h("dd", {}, h("b", {}, text), " ", outside(detail)),
     h("dd", {}, h("i", {}, prose(`${kind} ${basis}`))));
-  return h("dl", {class: "figures", "aria-label": "Summary"}, [cost, baseline, escalated, utilization, accuracy].filter(Boolean).map(card));
+  return h("dl", {class: "figures", "aria-label": "Summary"}, [cost, baseline, failed, escalated, utilization, accuracy].filter(Boolean).map(card));
 }
 
 // --- The SLO and the guarantee. Each is green only while nothing speaks against it.
@@ -36,7 +36,7 @@ function latencyPill(w) {
 
   const observed = w.latency_s === null ? `fewer than ${share} answered` : `${share} within ${seconds(w.latency_s)}`;
   if (view.overdue) return pill("bad", `${observed}, without those still waiting (SLO: ${slo})`);
-  return pill(w.shortfall ? "bad" : "", `${observed} (SLO: ${slo})`);
+  return pill(w.shortfall ? "bad" : "", `${view.is_simulated ? "simulated: " : ""}${observed} (SLO: ${slo})`);
 }
 
 function failurePill(w) {
@@ -49,11 +49,16 @@ function guaranteePill(w) {
   return pill(!view.is_certified ? "plain" : w.degraded ? "warn" : "", w.summary.guarantee);
 }
 
+function baselineNotes([first, ...others]) {
+  const more = others.length > 0 && closer("baseline", "More on the baseline", h("p", {}, prose(others.join(" "))));
+  return first && h("div", {class: "notes small soft"}, h("p", {}, prose(first)), more);
+}
+
 function header(w) {
   const faults = [view.overdue, w.shortfall].filter(Boolean);
   const [answer, rest] = faults.length ? [faults[0], ""] : w.headline;
   const [first, ...notes] = w.notes;
-  const lead = faults.length ? [...faults.slice(1), w.saving, first] : [first];
+  const lead = faults.length ? [...faults.slice(1), ...w.warnings, w.saving, first] : [first];
   const tone = faults.length ? "bad" : w.is_saving && !view.alarms.length ? "" : "plain";
 
   return [
@@ -61,6 +66,7 @@ function header(w) {
     h("p", {class: "lead"}, prose(lead.join(" "))),
     view.decision_notes.length > 0 && h("p", {class: "notes"}, "Since the start · ", outside(view.decision_notes.join(" "))),
     notes.length > 0 && h("p", {class: "notes small soft"}, prose(notes.join(" "))),
+    baselineNotes(w.baseline_notes),
     figures(w.summary),
     h("ul", {class: "promises", "aria-label": "SLOs and guarantees"},
       latencyPill(w), failurePill(w), guaranteePill(w), view.monitoring && pill("plain", view.monitoring))];
@@ -86,7 +92,7 @@ function show() {
 
   document.title = (alerts.length ? `(${alerts.length}) ` : "") + view.plan;
   fill($("plan"), view.plan);
-  fill($("about"), `${view.router === "simulated" ? "simulated, " : ""}up ${span(view.now_s - view.started_s)}`);
+  fill($("about"), `${view.is_simulated ? "simulated, " : ""}up ${span(view.now_s - view.started_s)}`);
   fill($("ranges"), view.windows.map(rangeLink));
   fill($("head"), header(w));
 

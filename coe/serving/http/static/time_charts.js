@@ -1,4 +1,5 @@
-// Charts of one figure over the chosen period, with scales, a reference line, and the values under the pointer.
+// Charts of one figure over the chosen period, with scales, a reference line, and the values of one step.
+// The pointer or the arrow keys choose that step.
 const STEP_NAMES = [[3600, "hour"], [60, "minute"], [0, "5 seconds"]];
 let pointedAtS = null;  // the same time in all charts
 
@@ -26,7 +27,37 @@ function withoutOutliers(values, reference) {
 
 function timeOf(at_s, course) {
   const length_s = course.at(-1).at_s - course[0].at_s;
-  return length_s < 90 ? new Date(1000 * at_s).toLocaleTimeString("en-GB") : clock(at_s, length_s > 43200);
+  return length_s < 90 ? inUtc(at_s, {...TIME, second: "2-digit"}) + " UTC" : clock(at_s, length_s > 43200);
+}
+
+// The geometry of some steps in a plot of 100 x 100, and the step whose values are shown.
+function timeAxis(course) {
+  const from_s = course[0].at_s, to_s = course.at(-1).at_s + course.at(-1).seconds;
+  const x = at_s => 100 * (at_s - from_s) / (to_s - from_s);
+  const pointed = course.find(step => isKnown(pointedAtS) && step.at_s <= pointedAtS && pointedAtS < step.at_s + step.seconds);
+
+  return {
+    course, from_s, to_s, x, pointed, step: pointed ?? course.at(-1),
+    band: (step, kind) => s("rect", {class: kind, x: x(step.at_s), width: x(step.at_s + step.seconds) - x(step.at_s), height: 100}),
+    path: (read, scale) => pathOf(course.flatMap(step => [[step.at_s, read(step)], [step.at_s + step.seconds, read(step)]]), x, value => heightOf(scale, value)),
+  };
+}
+
+const heightOf = (scale, value) => 100 - Math.min(100, scale.at(value));
+const level = (scale, value, kind) => s("line", {class: kind, x1: 0, x2: 100, y1: heightOf(scale, value), y2: heightOf(scale, value)});
+const ticks = (scale, format) => h("div", {class: "ticks"}, scale.ticks.map(tick => h("span", {style: `top:${heightOf(scale, tick)}%`}, format(tick))));
+
+// A plot with its reading above it, and its scales around it.
+function framedPlot(axis, {label, reading, shapes, left, right}) {
+  const {course, step, from_s, to_s} = axis, time = timeOf(step.at_s, course);
+  const attributes = {
+    viewBox: "0 0 100 100", preserveAspectRatio: "none", ...slider(label, course.indexOf(step), course.length, `${time}: ${reading}`),
+    "data-from": from_s, "data-to": to_s, "data-steps": course.map(each => each.at_s + each.seconds / 2).join()};
+
+  return [
+    h("p", {class: "reading small"}, `${time}: `, h("b", {}, reading)),
+    h("div", {class: `chart small soft${right ? " both" : ""}`}, left, s("svg", attributes, shapes, axis.pointed && axis.band(axis.pointed, "pointed")), right,
+      h("div", {class: "ends"}, [from_s, to_s].map(at_s => h("span", {}, timeOf(at_s, course)))))];
 }
 
 // `read` returns a step's value, `format` words it, and `reference` has the name and the value of the dashed line.
@@ -37,25 +68,16 @@ function timeChart({course, since_s}, {title, read, format, reference, isLog = f
 
   const marks = isKnown(reference.value) ? [reference.value] : [];
   const scale = (isLog ? logScale : linearScale)([...hasOutliers ? withoutOutliers(values, reference.value) : values, ...marks]);
-  const from_s = course[0].at_s, to_s = course.at(-1).at_s + course.at(-1).seconds;
-  const x = at_s => 100 * (at_s - from_s) / (to_s - from_s);
-  const y = value => 100 - Math.min(100, scale.at(value));
-
-  const level = (value, kind) => s("line", {class: kind, x1: 0, x2: 100, y1: y(value), y2: y(value)});
-  const band = (step, kind) => s("rect", {class: kind, x: x(step.at_s), width: x(step.at_s + step.seconds) - x(step.at_s), height: 100});
-  const corners = course.flatMap(step => [[step.at_s, read(step)], [step.at_s + step.seconds, read(step)]]);
-  const pointed = course.find(step => isKnown(pointedAtS) && step.at_s <= pointedAtS && pointedAtS < step.at_s + step.seconds);
+  const axis = timeAxis(course), {step, from_s, to_s} = axis;
 
   const label = values.length ? `${title}: between ${format(Math.min(...values))} and ${format(Math.max(...values))}` : `${title}: unknown`;
-  const plot = s("svg", {viewBox: "0 0 100 100", preserveAspectRatio: "none", role: "img", "aria-label": label, "data-from": from_s, "data-to": to_s},
-    course.filter(step => step.failed).map(step => band(step, "failed")),
-    pointed && band(pointed, "pointed"),
-    scale.ticks.map(tick => level(tick, "grid")),
-    marks.map(mark => level(mark, "reference")),
-    s("path", {d: pathOf(corners, x, y)}));
+  const reading = (isKnown(read(step)) ? format(read(step)) : "too few answers") + (step.failed ? `, ${many(step.failed)} failed` : "");
+  const shapes = [
+    ...course.filter(each => each.failed).map(each => axis.band(each, "failed")),
+    ...scale.ticks.map(tick => level(scale, tick, "grid")),
+    ...marks.map(mark => level(scale, mark, "reference")),
+    s("path", {d: axis.path(read, scale)})];
 
-  const step = pointed ?? course.at(-1);
-  const failures = step.failed ? `, ${many(step.failed)} failed` : "";
   const key = [
     course.length > 1 && `per ${STEP_NAMES.find(([least_s]) => course[0].seconds > least_s - 1)[1]}`,
     from_s > since_s + 1 && `only the last ${span(to_s - from_s)}`,
@@ -64,11 +86,7 @@ function timeChart({course, since_s}, {title, read, format, reference, isLog = f
     values.some(value => scale.at(value) > 100) && "higher values are cut off",
     course.some(each => each.failed) && "red: failed queries"];
 
-  return box(
-    h("p", {class: "reading small"}, `${timeOf(step.at_s, course)}: `, h("b", {}, [isKnown(read(step)) ? format(read(step)) : "too few answers", failures].join(""))),
-    h("div", {class: "chart small soft"}, h("div", {class: "ticks"}, scale.ticks.map(tick => h("span", {style: `top:${y(tick)}%`}, format(tick)))), plot,
-      h("div", {class: "ends"}, [from_s, to_s].map(at_s => h("span", {}, timeOf(at_s, course))))),
-    h("p", {class: "small soft"}, key.filter(Boolean).join(" · ")));
+  return box(...framedPlot(axis, {label, reading, shapes, left: ticks(scale, format)}), h("p", {class: "small soft"}, key.filter(Boolean).join(" · ")));
 }
 
 function timeCharts(w) {
@@ -76,29 +94,31 @@ function timeCharts(w) {
   const baseline = isKnown(w.baseline?.usd_per_1k) ? w.baseline.usd_per_1k * (1 - w.startup_s / w.seconds) : null;
 
   return [
-    {title: "Queries/s", read: step => step.rate_per_s, format: figure,
+    {title: w.failed ? "Queries/s, answered or not" : "Queries/s", read: step => step.rate_per_s, format: figure,
       reference: {name: "planned", value: view.planned_rate_per_s}},
     {title: `p${+(100 * view.quantile).toFixed(2)} latency`, read: step => step.latency_s, format: seconds, isLog: true,
       reference: {name: "SLO", value: view.promised_s}},
     {title: "Cost per 1M queries", read: step => step.usd_per_1k, format: perMillion, hasOutliers: true,
-      reference: {name: "baseline", value: baseline}},
+      reference: {name: w.startup_s ? "baseline after the start-up" : "baseline", value: baseline}},
     isKnown(escalation) && {title: "Escalated", read: step => step.escalated, format: share => isKnown(share) ? `${+(100 * share).toFixed(1)}%` : none,
       reference: {name: view.decisions?.credit ? "planned off-peak" : "planned", value: escalation}},
   ].filter(Boolean).map(chart => timeChart(w, chart));
 }
 
+function pointAt(at_s) {
+  if (at_s === pointedAtS) return;
+  pointedAtS = at_s;
+  show();
+}
+
 // A mouse points while it is over a chart, and a tap until the next one.
 function point(event) {
   const plot = event.target.closest?.(".chart svg");
-  let at_s = null;
-  if (plot) {
-    const {left, width} = plot.getBoundingClientRect(), from_s = +plot.dataset.from;
-    at_s = from_s + (plot.dataset.to - from_s) * Math.min(.9999, Math.max(0, (event.clientX - left) / width));
-  }
-  if (at_s === pointedAtS) return;
+  if (!plot) return pointAt(null);
 
-  pointedAtS = at_s;
-  fill($("lines"), timeCharts(range()));
+  const {left, width} = plot.getBoundingClientRect(), from_s = +plot.dataset.from;
+  pointAt(from_s + (plot.dataset.to - from_s) * Math.min(.9999, Math.max(0, (event.clientX - left) / width)));
 }
 document.addEventListener("pointermove", point);
 document.addEventListener("pointerdown", point);
+onArrowKeys(".chart svg", (plot, index) => pointAt(+plot.dataset.steps.split(",")[index]));
