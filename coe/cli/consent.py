@@ -59,9 +59,11 @@ def ask_before_deploying(folder: Path, *, yes: bool = False) -> None:
     from coe.project.file import FILE
     from coe.project.inherited_keys import inherited_keys
 
-    is_listed = bool(inherited_keys(folder / FILE))
-    ask_first(folder.absolute().parent if is_listed else folder, yes=yes)
-    set_project(folder)
+    if inherited_keys(folder / FILE):
+        ask_first(Path(os.path.abspath(folder)).parent, yes=yes)
+        set_project(folder)
+    else:
+        ask_first(folder, yes=yes)
 
 
 def _answer(found: str) -> str:

@@ -64,6 +64,7 @@ class Plan(PlanFields):
             fixed fleet. All other costs of the plan are those at the peak load.
         audit_tier_usd_per_month: The part of the monthly cost that is due to the cascade's audit tier.
         one_threshold_usd_per_month: With `at_peak`, the cost of a fixed fleet without it. None if there is none.
+        tenancy: The fleet that the plan shares with other projects, if it is deployed in one.
         after_shadow: In shadow mode, the costs of the plan that will follow it.
         python_path: The folder of the pool file, which must be importable where the models run.
         rejected: The cheapest alternatives that were not chosen, with reasons.

@@ -10,7 +10,10 @@ import yaml
 import coe
 from coe import serve
 from coe.deploy.fleets import deployment
+from coe.deploy.fleets.folder import FleetFolder
+from coe.deploy.fleets.tenancy import _as_planned
 from coe.deploy.image import PROJECT_URI
+from coe.deploy.up.target_nodes import with_router_on
 from coe.types import Plan
 from coe.types.records import Answer, NodeSpan
 from tests.journeys.commands import attempt, run
@@ -93,6 +96,15 @@ def test_updates_and_a_rollback_of_one_project_leave_the_others_as_they_are(flee
     assert not cluster.running
 
 
+def test_a_pinned_release_fits_although_its_router_ran_on_a_head_of_another_type(fleet):
+    folder = FleetFolder(fleet)
+    planned = folder.plan()
+    part = planned.tenants["reviews"].plan
+    served = with_router_on(part, folder.projects["reviews"].prices.offer("c7i.xlarge"))
+
+    assert folder.plan({"reviews": _as_planned(served, planned)}).node_counts == planned.node_counts
+
+
 def test_serve_run_deploys_every_project_and_the_bill_counts_the_nodes_once(fleet, cluster):
     cluster.serve_run(SimpleNamespace(folder=fleet))
     assert cluster.running.keys() == PEAK_PER_S.keys()
@@ -112,6 +124,7 @@ def test_serve_run_deploys_every_project_and_the_bill_counts_the_nodes_once(flee
         {nodes["node_type"]: nodes["count"] for nodes in planned}
     )
     assert bill["services"].keys() == PEAK_PER_S.keys()
+    assert bill["saved_usd"] is not None, "the baselines have a cost far below the planned load too"
 
 
 def test_every_entrance_of_a_fleet_passes_the_gate(fleet, cluster):

@@ -13,10 +13,12 @@ from coe.ledger.report.findings.notes import LOCAL_RUN
 from coe.ledger.report.findings.precision import BUCKETED
 from coe.ledger.report.findings.shortfall import missed_slos
 from coe.ledger.report.pricing.fleet_bill import TenantUsage, fleet_bill, with_whole_nodes
+from coe.ledger.report.pricing.timeline import is_local
 from coe.ledger.report.sums.ledger_totals import LedgerTotals
 from coe.ledger.report.views.fleet_bill import FleetReport
 from coe.types import Plan
 from coe.types.billing import BillingPeriod
+from coe.types.fleets import FleetPlan
 from coe.types.notes import RoutineNote
 from coe.types.sums import seconds_in
 
@@ -49,8 +51,8 @@ def fleet_report(fleet: FleetFolder, month: str | None = None) -> FleetReport:
     return FleetReport(
         name=fleet.name,
         bill=bill,
-        saving=bill.saving_by_source(planned and planned.saving),
-        plans=_last_plans(usages, bill.period[1]),
+        saving=bill.saving_by_source(None if planned is None else planned.saving),
+        plans=_last_plans(usages, bill.period[1], planned),
         shortfall=tuple(f"{usage.project}: {text}" for usage in usages for text in missed_slos([usage.report])),
         warnings=tuple(dict.fromkeys(warnings)),
     )
@@ -81,8 +83,15 @@ def _gaps(ledger_notes: Sequence[str]) -> Iterator[str]:
     return (note for note in ledger_notes if note != BUCKETED and not isinstance(note, RoutineNote))
 
 
-def _last_plans(usages: Sequence[TenantUsage], end_s: float) -> dict[str, Plan]:
-    """Return the latest plan of each project that was running at the end."""
+def _last_plans(usages: Sequence[TenantUsage], end_s: float, planned: FleetPlan | None) -> dict[str, Plan]:
+    """Return the latest plan of each project that was running at the end; after a local trial, as it is planned."""
     running = [usage for usage in usages if usage.sums.extent_s[1] >= end_s - STOPPED_AFTER_S]
     latest = {usage.project: usage.plan for usage in sorted(running, key=lambda usage: usage.sums.extent_s[1])}
-    return dict(sorted(latest.items()))
+
+    parts = {} if planned is None else planned.tenants
+    return {
+        name: parts[name].plan.model_copy(update={"tenancy": plan.tenancy})
+        if is_local(plan) and name in parts
+        else plan
+        for name, plan in sorted(latest.items())
+    }

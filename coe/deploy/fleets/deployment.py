@@ -13,6 +13,7 @@ from coe.deploy.services.resolution import stated_route
 from coe.deploy.up.up import up
 from coe.errors import Command, InvalidInput, Problem, Unavailable
 from coe.io.storage.proposed_keys import Keys
+from coe.project.cluster_choice import recall_service
 from coe.project.file import FILE
 from coe.project.folder import Notify, location
 from coe.serving.cluster.connection import connected
@@ -43,6 +44,9 @@ def up_fleet(fleet: FleetFolder, *, local: bool, address: str | None, replace: b
             f"no Ray cluster is specified (RAY_ADDRESS). The fleet needs {_node_list(fleet.plan().node_counts)}: "
             f"{_write_files()}, or try it on this machine with `{on_this_machine}`"
         )
+
+    for project in fleet.projects.values():
+        recall_service(project, address)
 
     urls = {}
     with connected(address):

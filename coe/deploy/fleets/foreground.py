@@ -32,12 +32,15 @@ class ForegroundFleet(ForegroundApplication):
         self._applications: dict[str, ForegroundApplication] = {}
         self._owned: set[str] = set()
         """The projects that end with this command. One that ran before counts only after a complete update."""
+        self._served: FleetFolder | None = None
+        """The fleet, once all of it runs on a cluster."""
 
     def deploy_each(
         self, deploy: Callable[[Tenant, ForegroundApplication], None], *, is_local: bool, needs_nodes: bool
     ) -> None:
         """Plan the fleet, and call `deploy` for each project."""
-        for tenant in tenants_to_deploy(FleetFolder(self._folder), is_local=is_local, needs_nodes=needs_nodes):
+        fleet = FleetFolder(self._folder)
+        for tenant in tenants_to_deploy(fleet, is_local=is_local, needs_nodes=needs_nodes):
             application = self._applications.setdefault(tenant.name, ForegroundApplication(self._command, self._log))
             if tenant.running is None:
                 self._owned.add(tenant.name)
@@ -47,9 +50,13 @@ class ForegroundFleet(ForegroundApplication):
                 deploy(tenant, application)
 
         self._owned.update(self._applications)
+        self._served = None if is_local else fleet
 
     def delete(self) -> None:
         """Delete the owned applications. The first may have started Ray Serve, so it goes last."""
         for name, application in reversed(self._applications.items()):
             if name in self._owned:
                 application.delete()
+
+        if self._served is not None:
+            self._served.forget_served()

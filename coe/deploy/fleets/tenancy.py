@@ -6,6 +6,8 @@ deploys one of its projects deploys its part too, and its neighbors keep their p
 
 from __future__ import annotations
 
+import os
+from pathlib import Path
 from typing import NamedTuple
 
 from coe.deploy.fleets.folder import FleetFolder
@@ -106,12 +108,9 @@ class JointPlanning:
         for key in self.fleet.projects.keys() - {self._only}:
             if (kept := self._kept_plan(key)) is not None:
                 is_known = key in before and _runs_as(before[key].plan, kept)
-                fixed[key] = before[key].plan if is_known else kept.model_copy(update={"tenancy": None})
+                fixed[key] = before[key].plan if is_known else _as_planned(kept, stored)
 
-        # A part that stays keeps its inputs, by which a later plan sees that its project is unchanged.
-        plan = self.fleet.plan(fixed)
-        unchanged = {key: before[key] for key in fixed if key in before and before[key].plan == fixed[key]}
-        return plan.model_copy(update={"tenants": plan.tenants | unchanged})
+        return self.fleet.plan(fixed)
 
     def _kept_plan(self, key: str) -> Plan | None:
         """Return the plan that a project has to keep: its pinned one, or the running one if it is not deployed now."""
@@ -132,7 +131,7 @@ def as_deployed(project: ClassifierProject, *, is_local: bool) -> ClassifierProj
     if not any(served.plan and served.plan.get("tenancy") for served in served_applications().values()):
         return project
 
-    folder = project.folder.absolute()
+    folder = Path(os.path.abspath(project.folder))
     fleet = FleetFolder(folder.parent, project.progress, project.go_on)
     fleet.projects[folder.name] = project
 
@@ -156,6 +155,22 @@ def _running_projects(fleet: FleetFolder) -> dict[str, Running]:
 def _runs_as(planned: Plan, served: Plan) -> bool:
     """Return whether a served plan is a planned one. Its router may have moved to the cluster's head."""
     return (planned.pool, planned.cascade, planned.placements) == (served.pool, served.cascade, served.placements)
+
+
+def _as_planned(served: Plan, fleet: FleetPlan | None) -> Plan:
+    """Undo what a deployment has added to a plan: its fleet, and a head node of another type for its router."""
+    plan = served.model_copy(update={"tenancy": None})
+    added = plan.router.node_type
+    has_models = any(placement.node_type == added for placement in plan.placements)
+    if fleet is None or has_models or added == fleet.head or fleet.head not in plan.node_counts:
+        return plan
+
+    changes = {
+        "router": plan.router.model_copy(update={"node_type": fleet.head}),
+        "nodes": tuple(nodes for nodes in plan.nodes if nodes.node_type != added),
+        "offers": tuple(offer for offer in plan.offers if offer.node_type != added),
+    }
+    return plan.model_copy(update=changes)
 
 
 def _tenancy(plan: FleetPlan) -> Tenancy:

@@ -59,7 +59,7 @@ def _key_facts(plan: Plan) -> tuple[str, str, str]:
     return (
         served_cascade(plan.cascade),
         f"{last_tier} handles {plan.stats.reach[-1]:.0%} of queries",
-        f"{dollars(monthly(plan).usd)} a month",
+        f"{dollars(monthly(plan).usd)} a month" if plan.tenancy is None else f"in the fleet {plan.tenancy.fleet}",
     )
 
 

@@ -13,7 +13,7 @@ from coe.ledger.report.views.fleet_bill import FleetReport
 from coe.types.fleets import FleetSaving
 from coe.types.records import Answer, BatchRun, NodeSpan
 from coe.types.tenancy import SharedNodes, Tenancy
-from tests.support import ledger_case
+from tests.support import factories, ledger_case
 from tests.support import report_case as case
 
 GPU = "a100-node"
@@ -90,6 +90,19 @@ def test_the_saving_is_against_whole_nodes_and_its_sources_add_up(served):
     assert bill.saving_by_source(planned) == pytest.approx(
         {"sharing": 0.75 * saved_usd, "cascades": 0.25 * saved_usd, "precision": 0}
     )
+
+
+def test_paid_nodes_are_on_the_bill_once_and_leave_the_saving_unstated(served):
+    offer = factories.offer("reserved", "L4", 1.0, market="reserved", quota=2, paid=True)
+    reserved = SharedNodes(offer=offer, min_count=2, max_count=2)
+    usages = []
+    for usage in (served(name, answers=HOUR_S) for name in "ab"):
+        tenancy = Tenancy(fleet="shop", nodes=(*usage.plan.tenancy.nodes, reserved))
+        usages.append(usage._replace(plan=usage.plan.model_copy(update={"tenancy": tenancy})))
+
+    bill = fleet_bill(usages)
+    assert bill.rent_usd.total == pytest.approx(sum(case.PRICES.values()) + 2.0)
+    assert bill.saved_usd is None
 
 
 def test_all_views_have_every_service_the_idle_capacity_and_the_total(served):

@@ -77,12 +77,14 @@ class FleetBill:
         services: One row for each project that has served.
         nodes: One row for each instance type.
         extra_mistakes_usd: The price of the misclassifications that the baselines would not have made.
+        has_paid_nodes: Whether some nodes are reserved or owned, which every baseline would claim for itself.
     """
 
     period: Period
     services: tuple[ServiceRow, ...]
     nodes: tuple[NodeTypeRow, ...]
     extra_mistakes_usd: float
+    has_paid_nodes: bool
 
     @property
     def rent_usd(self) -> NodeParts:
@@ -111,9 +113,9 @@ class FleetBill:
 
     @property
     def saved_usd(self) -> float | None:
-        """The saving in rent, fees and misclassifications; None if the cost of a baseline is unknown."""
+        """The saving in rent, fees and misclassifications; None if it is unknown."""
         baselines_usd = _sum_if_known([row.baseline_usd for row in self.services])
-        if baselines_usd is None:
+        if baselines_usd is None or self.has_paid_nodes:
             return None
         return baselines_usd - self.rent_usd.total - self.fees_usd - self.extra_mistakes_usd
 
@@ -150,6 +152,7 @@ def fleet_bill(usages: Sequence[TenantUsage]) -> FleetBill:
         services=tuple(_service_row(project, own) for project, own in by_project.items()),
         nodes=tuple(row for row in nodes if row.node_hours),
         extra_mistakes_usd=math.fsum(baseline.extra_mistakes_usd for baseline in baselines),
+        has_paid_nodes=any(offer.paid for offer in offers.values()),
     )
 
 
@@ -189,7 +192,7 @@ def _service_row(project: str, usages: Sequence[TenantUsage]) -> ServiceRow:
         answers=sum(report.served.answered for report in reports),
         rent_usd=_sum(map(_used_rent_usd, usages)),
         fees_usd=round(total_usd - nodes_usd, 12),
-        baseline_usd=_sum_if_known([report.baseline and report.baseline.usd for report in reports]),
+        baseline_usd=_sum_if_known([None if report.baseline is None else report.baseline.usd for report in reports]),
     )
 
 

@@ -97,9 +97,11 @@ class FleetReport:
     @property
     def _verdict(self) -> str:
         saved_usd = self.bill.saved_usd
+        if self.bill.has_paid_nodes:
+            return "No saving is stated, because the baselines could not each have the reserved or owned nodes."
         if saved_usd is None:
             unknown = ", ".join(row.project for row in self.bill.services if row.baseline_usd is None)
-            return f"The saving is unknown, because there is no cost of a single model for {unknown}."
+            return f"The saving is unknown, because the baseline of {unknown} has no cost at this load."
         return (
             f"About {formatting.usd(abs(saved_usd))} {'lost' if saved_usd < 0 else 'saved'} compared with {BASELINES}."
         )

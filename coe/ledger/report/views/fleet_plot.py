@@ -11,7 +11,7 @@ from coe.ledger.report.pricing.timeline import is_local
 from coe.ledger.report.views.drawing import MARGIN_PX, WIDTH_PX, Canvas, shortened, tier_color
 from coe.types import Offer, Plan
 
-ROW_PX = 28
+ROW_PX = 40
 LABEL_PX = 64
 FONT_PX = 11
 _ROUNDING = 1e-6
@@ -61,15 +61,17 @@ def _draw_bar(canvas: Canvas, y: float, bar: _Bar, colors: Mapping[str, str]) ->
     unit_px = (WIDTH_PX - MARGIN_PX - x) / (bar.capacity - min(0.0, bar.free))
     canvas.add_text(MARGIN_PX, y + ROW_PX / 2 - 2, bar.label, "soft")
 
-    boxes = [(f"{r.project}: {r.name}", r.amount, colors[r.project], "paper") for r in sorted(bar.reservations)]
-    if bar.free > _ROUNDING:
-        boxes.append(("free", bar.free, "idle", "soft"))
-
-    for text, amount, color, text_color in boxes:
+    for project, name, _, _, amount in sorted(bar.reservations):
         width_px = amount * unit_px
-        canvas.add_box(x, y, max(1.0, width_px - 2), ROW_PX - 4, color, f"{text}, {amount:g}")
-        canvas.add_text(x + 5, y + ROW_PX / 2 - 2, shortened(text, width_px - 8, FONT_PX), text_color, font_px=FONT_PX)
+        canvas.add_box(x, y, max(1.0, width_px - 2), ROW_PX - 4, colors[project], f"{project}: {name}, {amount:g}")
+        canvas.add_text(x + 4, y + 11, shortened(project, width_px - 6, FONT_PX), "paper", font_px=FONT_PX, bold=True)
+        canvas.add_text(x + 4, y + 25, shortened(name, width_px - 6, FONT_PX), "paper", font_px=FONT_PX)
         x += width_px
+
+    if bar.free > _ROUNDING:
+        width_px = bar.free * unit_px
+        canvas.add_box(x, y, max(1.0, width_px - 2), ROW_PX - 4, "idle", f"free, {bar.free:g}")
+        canvas.add_text(x + 4, y + ROW_PX / 2 - 2, shortened("free", width_px - 6, FONT_PX), "soft", font_px=FONT_PX)
 
 
 def _nodes(plans: Mapping[str, Plan]) -> Iterator[tuple[str, list[_Bar]]]:
