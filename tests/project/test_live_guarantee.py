@@ -151,13 +151,13 @@ def test_commands_of_the_alert_lead_to_a_certificate_that_holds(tmp_path: Path) 
     assert share_differing(served) < 0.02
 
 
-def test_check_warns_if_new_rows_are_only_added(tmp_path: Path) -> None:
+def test_a_refutation_holds_if_a_few_new_rows_are_only_added(tmp_path: Path) -> None:
     service = VirtualService(write_project(tmp_path, scores(4000), DIFFERS, SAMPLED), speedup=ROOMY)
     service.send(scores(2000, noise=0.8))
     service.stop()
 
     project = write_project(tmp_path, np.concatenate([scores(4000), scores(500, noise=0.8)]), DIFFERS, SAMPLED)
-    assert "rows from before the service's drift alert" in " ".join(project.check().warnings)
+    assert "Live audits refute the certificate" in project.check().refutation
 
 
 def test_late_labels_bound_the_accuracy_and_recertify(tmp_path: Path) -> None:

@@ -75,7 +75,8 @@ class Evidence:
 
     def answered_positions(self, member: Member) -> IntArray:
         """Return the positions in `rows` on which a model has not failed."""
-        return self.positions[self.answers(member.name) != MISSING_VOTE]
+        positions: IntArray = self.positions[self.answers(member.name) != MISSING_VOTE]
+        return positions
 
     def answered_rows(self, member: Member, count: int) -> Batch:
         """Return the first inputs on which a model has not failed."""
