@@ -28,13 +28,14 @@ from __future__ import annotations
 import asyncio
 import math
 from collections import deque
+from collections.abc import Collection
 from contextvars import ContextVar
 
 from coe.cost.capacity import AUDIT_WAIT_S
 from coe.router.audits import HALVING_AUDITS, AuditSampler
 from coe.router.batch_limits import BatchBytes
 from coe.router.context import RouterContext
-from coe.router.queries import Query
+from coe.router.queries import Query, size_of
 from coe.router.tier import TierQueue
 from coe.router.tightening import GateController, Score
 from coe.types import MISSING_VOTE
@@ -51,6 +52,8 @@ MAX_WEIGHT = 2**30
 """The most sampled answers among which one audit is drawn."""
 MAX_BACKLOG = 10 * HALVING_AUDITS
 """The backlog at which `tighten` withholds all early answers, because it cannot audit them."""
+ORDINARY_BYTES = 32 * 2**20
+"""Beyond this size, the items of unfinished audits count as a backlog too. At twice as much, it is `MAX_BACKLOG`."""
 
 is_audit_call: ContextVar[bool] = ContextVar("is_audit_call", default=False)
 """True inside member calls that are made for audits."""
@@ -69,6 +72,8 @@ class AuditQueue:
         self._waiting: deque[Query] = deque()
         self._in_flight: dict[int, Query] = {}
         """The audits that were sent and have no result yet, by `id`."""
+        self._held_bytes = 0
+        """The size of the items of all unfinished audits, which no request's claim on the router's memory covers."""
         self._running_batches = 0
         """The batches whose task is running, which outlasts their last result."""
         self._is_batch_starting = False
@@ -140,8 +145,20 @@ class AuditQueue:
         elif skip_reason := self._thin_out(audit) or self._pay(audit):
             self._record_outcome(audit, skip_reason, is_made_up_for=True)
         else:
-            self._waiting.append(audit)
-            self.send_if_due()
+            self._enqueue(audit)
+
+    def _enqueue(self, audit: Query) -> None:
+        if audit.item.base is not None:  # A view would keep its whole request in memory.
+            audit.item = audit.item.copy()
+
+        self._held_bytes += size_of(audit.item)
+        self._waiting.append(audit)
+        self.send_if_due()
+
+    def _release(self, audits: Collection[Query]) -> None:
+        """Give back the budget and the memory of audits that have ended."""
+        self.sampler.release(len(audits))
+        self._held_bytes -= sum(size_of(audit.item) for audit in audits)
 
     def _thin_out(self, audit: Query) -> str | None:
         """Draw again to fit the backlog and an overdraft. Set the audit's weight, or return why it is skipped."""
@@ -195,7 +212,9 @@ class AuditQueue:
     def _backlog(self) -> int:
         unfinished = len(self._waiting) + len(self._in_flight)
         in_further_batches = max(0, self._running_batches - 1) * self._batch_size
-        return max(0, unfinished - in_further_batches - max(self._capacity, MIN_ORDINARY_AUDITS))
+        by_count = unfinished - in_further_batches - max(self._capacity, MIN_ORDINARY_AUDITS)
+        by_size = MAX_BACKLOG * (self._held_bytes - ORDINARY_BYTES) // ORDINARY_BYTES
+        return max(0, by_count, by_size)
 
     @property
     def is_calling(self) -> bool:
@@ -239,7 +258,7 @@ class AuditQueue:
     def on_result(self, audit: Query, last_tier_answer: Answer | None) -> None:
         """Compare the last tier's answer with the audited one. The audit fails if the last tier gave no answer."""
         del self._in_flight[id(audit)]
-        self.sampler.release(1)
+        self._release([audit])
 
         if last_tier_answer is None:
             self._record_outcome(audit, "failed")
@@ -256,7 +275,7 @@ class AuditQueue:
             self._batch_timer.cancel()
             self._batch_timer = None
 
-        self.sampler.release(len(self._waiting))
+        self._release(self._waiting)
         while self._waiting:
             self._record_outcome(self._waiting.popleft(), "dropped")
 
@@ -282,7 +301,7 @@ class AuditQueue:
         """Record the audits that have no result at the end of their batch. This happens when the router closes."""
         unfinished = [self._in_flight.pop(id(audit)) for audit in audits if id(audit) in self._in_flight]
 
-        self.sampler.release(len(unfinished))
+        self._release(unfinished)
         for audit in unfinished:
             self._record_outcome(audit, "dropped")
 

@@ -11,12 +11,7 @@ from coe.router.circuit_breaker import PlacementPicker
 from coe.router.context import RouterContext
 from coe.router.diagnosis import Diagnosis
 from coe.router.outages import OutageDetector
-from coe.router.queries import (
-    LateReply,
-    MemberReply,
-    ModelFailed,
-    NoReplica,
-)
+from coe.router.queries import LateReply, MemberReply, ModelFailed, NoReplica
 from coe.types import Placement
 from coe.types.causes import MODEL_FAILED, MODEL_MISSING
 
@@ -129,14 +124,21 @@ class PlacementHealth:
         if call.may_outlast_slo:
             self.pickers[member].breakers[call.placement_index].on_failure(now_s, is_late=True)
 
-    def report_timeout(self, call: OpenCall) -> None:
-        """Update a placement's health after the router has stopped waiting for a call."""
+    def report_timeout(self, call: OpenCall, *, may_answer_others: bool) -> None:
+        """Update a placement's health after the router has stopped waiting for a call.
+
+        With `may_answer_others`, the placement does not count as unresponsive, which would fail other calls at once.
+        """
         # One client's large item must not take a replica out of service for the others.
         if self._is_busy_with_large_call(call.placement):
             return
 
         breaker = self.pickers[call.attempt.member].breakers[call.placement_index]
-        breaker.on_timeout(self._context.clock(), call.start_s)
+        if may_answer_others:
+            breaker.on_failure(self._context.clock(), is_late=True)
+        else:
+            breaker.on_timeout(self._context.clock(), call.start_s)
+
         self._context.on_call_failure(call.placement.deployment, LateReply("no reply within the latency SLO"))
         self.report_outage(call.attempt.member, is_conclusive=breaker.is_unresponsive and self._is_alone(call))
 

@@ -11,14 +11,7 @@ from coe.errors import Unavailable
 from coe.router.call_health import PlacementHealth
 from coe.router.call_state import OpenCall
 from coe.router.context import RouterContext
-from coe.router.queries import (
-    DeviceLost,
-    InvalidReply,
-    MemberReply,
-    Votes,
-    Withdrawn,
-    work_of,
-)
+from coe.router.queries import DeviceLost, InvalidReply, MemberReply, Votes, Withdrawn, work_of
 from coe.router.shared_calls import split_call
 from coe.types import Placement
 from coe.types.records import BatchRun

@@ -7,11 +7,7 @@ from collections.abc import Callable, Sequence
 from dataclasses import dataclass
 
 from coe.router.pending_batch import PendingBatch
-from coe.router.queries import (
-    Batch,
-    MemberReply,
-    Query,
-)
+from coe.router.queries import Batch, MemberReply, Query
 from coe.router.timeouts import Timeout
 from coe.types import IntArray, Placement
 
@@ -70,5 +66,7 @@ class OpenCall:
     has_timed_out: bool = False
     is_suspect: bool = False
     """Whether its items are blamed for its delay, or for the loss of its replica."""
+    is_counted_as_stuck: bool = False
+    """Whether the tier's limits are raised by its slots."""
     key: bytes | None = None
     """Its key in `Suspects`, once it has made them suspects."""

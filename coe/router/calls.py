@@ -46,6 +46,7 @@ class TierCaller:
         diagnosis: Receives the evidence for the causes of lost answers.
         is_patient: Whether calls may outlast the SLO.
         on_long_call: Called once per SLO while one does.
+        may_escalate: Whether a later tier answers without this one's votes.
     """
 
     def __init__(
@@ -61,6 +62,7 @@ class TierCaller:
         *,
         is_patient: bool,
         on_long_call: Callable[[], None],
+        may_escalate: bool,
     ) -> None:
         self._members = members
         self._diagnosis = diagnosis
@@ -88,6 +90,7 @@ class TierCaller:
             context,
             self._slo_s,
             start_attempt=partial(self._start_attempt, may_retry=False),
+            may_escalate=may_escalate,
         )
 
     def rebalance(self) -> None:
@@ -258,8 +261,6 @@ class TierCaller:
 
     def _keep_waiting(self, call: OpenCall) -> None:
         """Look for another way to answer an overdue call, once per SLO, until its time is up."""
-        self._on_long_call()
-
         attempt = call.attempt
         now_s = self._context.clock()
         rows = attempt.rows[:0] if attempt.has_ended else attempt.batch.undecided_among(attempt.rows)
@@ -268,6 +269,8 @@ class TierCaller:
 
         if not call.is_suspect and now_s - call.start_s >= START_NOTICE_S:
             self._examine(call, rows)
+            self._count_as_stuck(call, is_stuck=self._trials.is_stuck_alone(call))
+        self._on_long_call()
 
         # One client's short deadline must not make the placement count as down.
         remaining_s = max(attempt.due_s, attempt.requested_s + max_wait_s(self._slo_s)) - now_s
@@ -293,6 +296,11 @@ class TierCaller:
                 self._trials.start_alone(attempt.member, attempt.batch, rows)
         elif is_only_call or (is_latest_call and attempt.calls_pending < self._health.running_replicas(attempt.member)):
             self._resend(call)  # A copy may have got stuck too, behind a trial.
+
+    def _count_as_stuck(self, call: OpenCall, *, is_stuck: bool) -> None:
+        if is_stuck != call.is_counted_as_stuck:
+            call.is_counted_as_stuck = is_stuck
+            self._capacity.count_stuck_calls(call.placement.deployment, 1 if is_stuck else -1)
 
     def _resend(self, call: OpenCall) -> None:
         """Send a call that has not started to another healthy placement, or else to another replica."""
@@ -326,13 +334,20 @@ class TierCaller:
         if call.task is not None:
             self._context.withdraw(call.task)
 
-        self._health.report_timeout(call)
+        self._count_as_stuck(call, is_stuck=False)
+
+        # An audit gives up after the SLO, when a client's call would wait or move to another replica.
+        is_given_up_early = self._is_patient and batch.is_audit
+        self._health.report_timeout(call, may_answer_others=is_given_up_early or self._trials.is_stuck_alone(call))
+
         self._deliver_or_retry(call.attempt, None)
 
     def _on_call_end(self, call: OpenCall, task: asyncio.Future[MemberReply]) -> None:
         """Bill a finished call, and pass on its votes."""
         attempt = call.attempt
         self._health.report_end(call)
+        if call.is_overdue:
+            self._count_as_stuck(call, is_stuck=False)
 
         error = ConnectionError() if task.cancelled() else task.exception()
         if error is not None or call.is_suspect or attempt.trial is not None:
@@ -358,6 +373,9 @@ class TierCaller:
                 self._add_votes(attempt, votes)
         except Exception as bug:  # `record_outcome` handles the errors of members.
             self._abort(attempt, bug)
+
+        if error is not None:
+            error.__traceback__ = None  # It refers to the task, and that cycle would keep the items in memory.
 
     def _abort(self, attempt: Attempt, error: Exception | None = None) -> None:
         """End an attempt without a result, and its batch with it."""

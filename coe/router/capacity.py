@@ -4,7 +4,7 @@ from __future__ import annotations
 
 import asyncio
 import math
-from collections import deque
+from collections import Counter, deque
 from collections.abc import Callable, Mapping, Sequence
 
 from coe.cost.capacity import at_work, batches_in_flight, in_flight, part_of
@@ -42,6 +42,7 @@ class TierCapacity:
             self._placements.update({placement.deployment: placement for placement in member_placements})
             self._deployments_by_member.append([placement.deployment for placement in member_placements])
         self._replicas = {name: 0 if p.is_standby else p.replicas for name, p in self._placements.items()}
+        self._stuck_calls: Counter[str] = Counter()  # by deployment
 
         self.batch_size = min(placement.batch_size for placement in self._placements.values())
         self.full_batch_s = self._slowest_batch_s()
@@ -89,6 +90,12 @@ class TierCapacity:
         self.parallel_batches = self._batches_in_parallel()
         self.planned_per_s = self._planned_throughput_per_s()
 
+    def count_stuck_calls(self, deployment: str, change: int) -> None:
+        """Count calls that hang on one replica. The limits rise by their slots, so that the others still get work."""
+        self._stuck_calls[deployment] += change
+        self.calls[deployment].resize(self._call_limit(deployment))
+        self.batches.resize(self._batch_limit())
+
     def set_router_count(self, routers: int) -> None:
         """Adjust the limits to the current number of routers."""
         self._routers = routers
@@ -120,11 +127,11 @@ class TierCapacity:
     # --- This router's share ------------------------------------------------------------------------------------------
 
     def _call_limit(self, deployment: str) -> int:
-        return part_of(self._max_calls(deployment), self._routers)
+        return part_of(self._max_calls(deployment), self._routers) + self._stuck_calls[deployment]
 
     def _batch_limit(self) -> int:
         max_calls = self._sum_by_member(self._max_calls)
-        return part_of(batches_in_flight(max_calls, staged=self._is_staged), self._routers)
+        return part_of(batches_in_flight(max_calls, staged=self._is_staged), self._routers) + self._stuck_calls.total()
 
     def _batches_to_saturate(self) -> int:
         """Return the number of batches in flight that leaves the member with the fewest replicas no idle one."""

@@ -33,7 +33,6 @@ from __future__ import annotations
 import asyncio
 import math
 from collections.abc import Collection, Mapping, Sequence
-from contextlib import suppress
 from functools import cached_property, partial
 from typing import Any
 
@@ -142,8 +141,10 @@ class RouterCore:
         queries = self._enqueue(items, timeout_s)
         try:
             for query in queries:
-                with suppress(Unanswered, Overloaded):
+                try:
                     await query.result
+                except (Unanswered, Overloaded) as error:
+                    error.__traceback__ = None  # See `Overloaded.copy`.
         except BaseException:
             # The client has disconnected, or the router has a bug. Nobody will read the other results.
             for query in queries:
@@ -169,7 +170,7 @@ class RouterCore:
         demand = self._context.demand
         if self._context.cold_tiers is not None and (cold_start := self._start_if_cold(0, len(items))):
             self.record_rejections(items, cold_start)
-            raise cold_start
+            raise cold_start.copy()
 
         now_s = self._context.clock()
         deadline_s = now_s + timeout_s
@@ -190,7 +191,7 @@ class RouterCore:
             self.record_rejections(items, rejection)
             if demand is not None:
                 demand.on_rejection(len(items))
-            raise rejection
+            raise rejection.copy()
 
         if demand is not None:
             demand.on_arrival(len(items))
@@ -282,23 +283,24 @@ class RouterCore:
         costs = []
         rejections = []
         for query in queries:
-            try:
-                answers.append(query.result.result())
-            except Unanswered as unanswered:
-                answers.append(unanswered)
+            error = query.result.exception()
+            if isinstance(error, Unanswered):
+                answers.append(error)
                 answers.retry_after_s = self._retry_after_s()
-            except Overloaded as rejection:
-                rejections.append(rejection)
-                answers.append(Unanswered(query.query_id, rejection.cause))
-                answers.retry_after_s = rejection.retry_after_s
+            elif isinstance(error, Overloaded):
+                rejections.append(error)
+                answers.append(Unanswered(query.query_id, error.cause))
+                answers.retry_after_s = error.retry_after_s
+            else:
+                answers.append(query.result.result())
 
             deciding_votes.append(query.deciding_votes)
             # Calls in flight will still add to the cost, but must not change what the client is told.
             costs.append(query.spent.copy() if query.spent.calls_in_flight else query.spent)
 
-        for error in rejections:
-            if isinstance(error, ColdStart) or len(rejections) == len(queries):
-                raise error
+        for rejection in rejections:
+            if isinstance(rejection, ColdStart) or len(rejections) == len(queries):
+                raise rejection.copy()
 
         answers.deciding_votes = deciding_votes
         answers.scales = self._context.scales

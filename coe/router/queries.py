@@ -8,7 +8,7 @@ from collections import Counter, deque
 from collections.abc import Awaitable, Callable, Mapping, Sequence
 from contextvars import ContextVar
 from dataclasses import dataclass, field
-from typing import NamedTuple
+from typing import NamedTuple, Self
 
 import numpy as np
 
@@ -37,6 +37,11 @@ def holds_files(items: Item | Batch) -> bool:
     return items.dtype.hasobject and isinstance(items.flat[0], bytes)
 
 
+def size_of(item: Item) -> int:
+    """Return the bytes of memory that an item takes."""
+    return len(item[0]) if holds_files(item) else item.nbytes
+
+
 # --- Errors -----------------------------------------------------------------------------------------------------------
 
 
@@ -52,6 +57,16 @@ class Overloaded(Exception):
         super().__init__(message if cause is None else f"{message}. {cause}")
         self.retry_after_s = retry_after_s
         self.cause = "" if cause is None else cause.code
+
+    def copy(self) -> Self:
+        """Return an equal error without a traceback.
+
+        Raise this in place of an error that a variable or a future refers to. That would form a reference cycle with
+        the frames of its traceback, and keep their request in memory until the next garbage collection.
+        """
+        twin = type(self).__new__(type(self), *self.args)
+        vars(twin).update(vars(self))
+        return twin
 
 
 class TooMuchWork(InvalidInput):

@@ -1,9 +1,10 @@
 """The rule by which one input cannot stop a model, however often it is sent.
 
-If a replica has started a call that is overdue, or stops during a call, the call's items are *suspects*. A suspect gets
-one *trial*: it is sent alone, and only while that leaves half of the running replicas free, and never to the last of
-several. An answer clears it. If its trial costs the replica, it is *barred*. So is an item that was alone in a call
-that cost a replica while there was no room for a trial.
+If a replica has started a call that is overdue, or stops during a call, the call's items are *suspects*. If a later
+tier can answer without the model, they escalate. Otherwise only another call can tell a harmless item from a bad one,
+so a suspect gets one *trial*: it is sent alone, and only while that leaves half of the running replicas free, and never
+to the last of several. An answer clears it. If its trial costs the replica, it is *barred*. So is an item that was
+alone in a call that cost a replica while there was no room for a trial.
 
 A call that its replica has not started says nothing about its items, and may go to another replica.
 
@@ -107,10 +108,14 @@ class Suspects:
 
     def spare_replicas(self, item: Item, running: int) -> int:
         """Return the number of replicas that a trial of this item may still occupy."""
-        occupied = sum(fact.state == State.OCCUPIED for fact in self.facts.values())
         earlier = self.facts.get(_key(item), _UNKNOWN).replicas
         kept_free = max(running, min(2, earlier)) // 2
-        return running - occupied - kept_free
+        return running - self.occupied_replicas - kept_free
+
+    @property
+    def occupied_replicas(self) -> int:
+        """The replicas that calls with suspects hold or have just cost, behind any router."""
+        return sum(fact.state == State.OCCUPIED for fact in self.facts.values())
 
     def begin_trial(self, item: Item, now_s: float) -> bytes:
         """Record that a suspect is about to go alone, and return the call's key. No other call may take it."""

@@ -140,6 +140,7 @@ class TierQueue:
             router.diagnosis,
             is_patient=self._is_patient,
             on_long_call=self._on_long_call,
+            may_escalate=not (is_last_resort or self._later_tier_carries),
         )
         self._probers = {
             member: Prober(member, self.tier.members, self._caller, context, self.slo_s) for member in tier_placements
@@ -343,11 +344,12 @@ class TierQueue:
         self._release_deferred(self._context.clock())
 
     def _on_long_call(self) -> None:
-        """Keep the deadlines of the queued queries while no batch can leave."""
+        """Keep the deadlines of the queued queries while no batch can leave, and use a slot that was added."""
         now_s = self._context.clock()
         self._expire(self.queue.pop_expired_ordinary(now_s))
         for query in self.queue.pop_expired_bulk(now_s):
             self._router.on_deadline(self.number, query)
+        self._schedule_check()
 
     def _take_slot(self, queries: Sequence[Query]) -> None:
         """Take a slot for a batch, and report that it has left the queue."""

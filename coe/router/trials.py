@@ -12,13 +12,7 @@ from coe.router.call_state import Attempt, OpenCall
 from coe.router.capacity import TierCapacity
 from coe.router.context import RouterContext
 from coe.router.pending_batch import PendingBatch
-from coe.router.queries import (
-    DeviceLost,
-    NodeLost,
-    NoReplica,
-    ReplicaLost,
-    Withdrawn,
-)
+from coe.router.queries import DeviceLost, NodeLost, NoReplica, ReplicaLost, Withdrawn
 from coe.router.suspects import State
 from coe.types import IntArray, Placement
 from coe.types.causes import MODEL_FAILED, MODEL_HUNG, Cause
@@ -41,6 +35,7 @@ class Trials:
         context: The router's settings.
         slo_s: The tier's latency SLO.
         start_attempt: Sends a suspect.
+        may_escalate: Whether a later tier answers without this one's votes. A suspect then needs no trial.
     """
 
     def __init__(
@@ -53,6 +48,7 @@ class Trials:
         slo_s: float,
         *,
         start_attempt: StartAttempt,
+        may_escalate: bool,
     ) -> None:
         self._placements = placements
         self._columns = columns
@@ -62,6 +58,7 @@ class Trials:
         self._context = context
         self._slo_s = slo_s
         self._start_attempt = start_attempt
+        self._may_escalate = may_escalate
 
         self._suspects = context.suspects
         self._suspects_turn = {member: asyncio.Lock() for member in placements}
@@ -108,7 +105,9 @@ class Trials:
         now_s = self._context.clock()
         suspects = self._suspects[member]
         item = batch.queries[row].item
-        if not batch.undecided[row] or not suspects.may_try(item, self._health.running_replicas(member), now_s):
+        if not batch.undecided[row] or (self._may_escalate and item in suspects):
+            return False
+        if not suspects.may_try(item, self._health.running_replicas(member), now_s):
             return False
 
         index = self._health.pickers[member].pick(now_s)
@@ -142,6 +141,11 @@ class Trials:
         """Make suspects of an overdue call's items if they may be to blame."""
         if self._blames_items(call):
             self._suspect_items(call, MODEL_HUNG)
+
+    def is_stuck_alone(self, call: OpenCall) -> bool:
+        """Return whether a call's items are blamed for its delay, while another replica is free of such calls."""
+        member = call.attempt.member
+        return call.is_suspect and self._suspects[member].occupied_replicas < self._health.running_replicas(member)
 
     def _blames_items(self, call: OpenCall) -> bool:
         """Return whether an overdue call may be stuck on its own items. No item occupies a hosted model."""
@@ -197,7 +201,7 @@ class Trials:
         suspects = self._suspects[attempt.member]
 
         has_spare = suspects.spare_replicas(attempt.queries[0].item, self._health.running_replicas(attempt.member)) > 0
-        has_trial = has_spare and attempt.trial is None and not is_input_to_blame
+        has_trial = has_spare and attempt.trial is None and not (is_input_to_blame or self._may_escalate)
         attempt.may_retry &= has_trial
 
         may_bar = self._context.bars_items or not call.is_overdue

@@ -3,6 +3,7 @@
 from __future__ import annotations
 
 import asyncio
+import weakref
 from collections.abc import Awaitable, Callable, Sequence
 
 import numpy as np
@@ -246,7 +247,7 @@ def test_closing_records_unfinished_audits_as_dropped() -> None:
 
 
 def test_auditing_resumes_after_a_call_hangs() -> None:
-    """A hanging call fails after twice the SLO. Audits then fail immediately until the backoff is over."""
+    """A hanging call fails after twice the SLO. The other audits go to the second replica."""
     hung: list[float] = []
 
     async def hangs_once(_where: Placement, batch: np.ndarray) -> MemberReply:
@@ -259,7 +260,7 @@ def test_auditing_resumes_after_a_call_hangs() -> None:
     router = Router(plan(), ALL, agreed)
     router.faults["large"] = hangs_once
     router.serve([0.0] * 11 + [30.0] * 5, linger_s=60.0, is_idle=False)
-    assert [a.outcome == "failed" for a in router.audits] == [True] * 11 + [False] * 5
+    assert [a.outcome == "failed" for a in router.audits] == [True] * 4 + [False] * 12
     assert "dropped" not in router.outcomes()
 
 
@@ -304,3 +305,23 @@ def test_audited_rate_matches_the_prediction_table() -> None:
     large = TABLE.answers[:, TABLE.members.index("large")]
     assert found.rate == pytest.approx((routing.answer != large).mean())
     assert found.low <= found.rate <= found.high
+
+
+def test_a_waiting_audit_does_not_keep_its_whole_request_in_memory() -> None:
+    early_row = int(np.flatnonzero(route(plan().cascade, TABLE).tier == 0)[0])
+
+    class RouterWithViews(Router):
+        async def _one(self, _row: int, _at_s: float) -> Answer:
+            tensor = np.full((1000, 1), early_row)
+            reference = weakref.ref(tensor)
+            (answer,) = await self.core.predict({"q": tensor[0]})
+            del tensor
+
+            await asyncio.sleep(0.001)
+            assert not self.audits
+            assert reference() is None
+            return answer
+
+    router = RouterWithViews(plan(), ALL)
+    router.serve([0.0])
+    assert len(router.audits) == 1

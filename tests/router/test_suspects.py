@@ -99,8 +99,8 @@ def test_a_retried_input_hangs_two_replicas_and_its_neighbors_are_answered(repli
     run_virtually(talk())
 
 
-def crash_on_stuck(service, error=ReplicaLost):
-    """Make one row end its replica of `large`, and return the times of the crashes."""
+def crash_on_stuck(service, error=ReplicaLost, member="large"):
+    """Make one row end its replica of a model, and return the times of the crashes."""
     crashes_s = []
 
     async def model(where, batch):
@@ -109,7 +109,7 @@ def crash_on_stuck(service, error=ReplicaLost):
             raise error
         return service.honest(where, batch)
 
-    service.faults["large"] = model
+    service.faults[member] = model
     return crashes_s
 
 
@@ -142,16 +142,6 @@ def test_an_input_that_is_alone_in_its_call_gets_a_trial_only_on_a_spare_replica
     retry(service, [STUCK])
 
     assert len(losses_s) == cost
-
-
-def test_a_suspect_does_not_go_to_the_only_survivor_however_long_the_replacement_takes():
-    service = alone(2, running_replicas=lambda _: 2 - len(crashes_s))
-    crashes_s = crash_on_stuck(service)
-
-    answers = retry(service, [1, STUCK])
-
-    assert len(crashes_s) == 1
-    assert [answer.cause for answer in answers] == ["model_failed:large"] * 2
 
 
 @pytest.mark.parametrize(("replicas", "error"), [(3, ReplicaLost), (2, ConnectionResetError)])
@@ -203,3 +193,19 @@ def test_a_voter_does_not_retry_a_suspect_and_its_query_escalates():
 
     assert answer.tier == 1
     assert service.batches == [("small", 1), ("large", 1)]
+
+
+@pytest.mark.parametrize(("carry", "cost"), [(0, 1), (1, 2)])
+def test_a_voter_gives_a_suspect_a_trial_only_if_the_last_tier_needs_its_vote(carry, cost):
+    cascade = Cascade(tiers=(Tier(members=("small",), rule="margin", threshold=0.01), Tier(members=("large",))))
+    if carry:
+        cascade = Cascade(tiers=(cascade.tiers[0], Tier(members=("large",), rule="pool:0.9,0.1", carry=1)))
+
+    service = Service(cascade)
+    small = placement("small").model_copy(update={"replicas": 4})
+    service.core = service.core_of(cascade, [small, placement("large")], SLO_S)
+    crashes_s = crash_on_stuck(service, member="small")
+
+    (answer,) = retry(service, [STUCK])
+
+    assert (len(crashes_s), answer.tier) == (cost, 1)

@@ -2,8 +2,10 @@
 
 import asyncio
 import base64
+import gc
 import io
 import json
+import tracemalloc
 from collections import Counter
 
 import httpx
@@ -11,9 +13,10 @@ import pytest
 from PIL import Image
 
 from coe.serving.http import protocol, web
+from coe.serving.http.large_bodies import LARGE_BYTES
 from coe.types import Access
 from coe.types.records import Answer
-from tests.serving.web_case import planned
+from tests.serving.web_case import planned, served
 
 pytestmark = pytest.mark.slow
 
@@ -62,11 +65,12 @@ async def send_at_once(plan, items, requests):
     return statuses, max(held_bytes), service.budget.held_bytes
 
 
-@pytest.fixture(autouse=True)
+@pytest.fixture
 def small_budget(monkeypatch):
     monkeypatch.setattr(protocol, "budget_bytes", lambda *_: BUDGET_BYTES)
 
 
+@pytest.mark.usefixtures("small_budget")
 @pytest.mark.parametrize("items_of", [text_items, pixel_items])
 def test_requests_whose_items_do_not_fit_beside_the_others_get_503(items_of):
     statuses, most_bytes, remaining_bytes = asyncio.run(send_at_once(*items_of(10), requests=8))
@@ -76,6 +80,45 @@ def test_requests_whose_items_do_not_fit_beside_the_others_get_503(items_of):
     assert remaining_bytes == 0
 
 
+@pytest.mark.usefixtures("small_budget")
 @pytest.mark.parametrize("items_of", [text_items, pixel_items])
 def test_a_request_whose_items_would_never_fit_gets_413(items_of):
     assert asyncio.run(send_at_once(*items_of(30), requests=1)) == ({413: 1}, 0, 0)
+
+
+@pytest.fixture(scope="module")
+def text_service():
+    with served(is_text=True) as service:
+        yield service
+
+
+@pytest.mark.parametrize("size_bytes", [LARGE_BYTES // 2, LARGE_BYTES + 1])
+@pytest.mark.parametrize(
+    ("path", "items", "status"),
+    [
+        ("/predict", ["TEXT", "TEXT"], 200),
+        ("/predict", ["TEXT", "TEXT", 5], 422),
+        ("/predict?partial=1", ["TEXT", "TEXT", 5], 200),
+        ("/predict?partial=1", [["TEXT", "TEXT", 5]], 422),
+    ],
+)
+def test_a_request_is_freed_without_the_garbage_collector(text_service, size_bytes, path, items, status):
+    body = json.dumps({"items": [{"input": item} for item in items]}).replace("TEXT", "a" * (size_bytes // 2)).encode()
+    requests = 10
+
+    with httpx.Client(
+        base_url=text_service.url, headers={"content-type": "application/json"}, trust_env=False
+    ) as client:
+        client.post(path, content=body)
+        gc.disable()
+        tracemalloc.start()
+        try:
+            statuses = {client.post(path, content=body).status_code for _ in range(requests)}
+            client.get("/readyz")
+            held_bytes, _ = tracemalloc.get_traced_memory()
+        finally:
+            tracemalloc.stop()
+            gc.enable()
+
+    assert statuses == {status}
+    assert held_bytes < 0.8 * requests * size_bytes

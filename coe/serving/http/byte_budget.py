@@ -11,7 +11,7 @@ import math
 from collections.abc import Callable, Iterable
 
 from coe.errors import Problem
-from coe.router.queries import Item, Overloaded, TooMuchWork, holds_files
+from coe.router.queries import Item, Overloaded, TooMuchWork, size_of
 from coe.types import Access, Plan, Pool
 from coe.types.causes import ROUTER_FULL, Cause
 
@@ -88,7 +88,7 @@ class Claim:
             Overloaded: They do not fit now.
             TooMuchWork: They never would.
         """
-        size_bytes = sum(len(item[0]) if holds_files(item) else item.nbytes for item in items)
+        size_bytes = sum(map(size_of, items))
         if size_bytes <= SMALL_BYTES * self._budget.growth:
             self.release()
             return
@@ -109,7 +109,7 @@ class Claim:
             self.release()
             error = Overloaded(RETRY_S, Cause(ROUTER_FULL))
             self._budget.on_rejection(error)
-            raise error
+            raise error.copy()
 
         self._hold(size_bytes)
 

@@ -223,10 +223,15 @@ class DirectRequest:
             self._routes.access.end("POST", self._routes.prefix + self._head.path, self._context, status)
 
     def _send_answers(self, answers: Answers | BaseException) -> None:
-        try:
-            if isinstance(answers, BaseException):
-                raise answers
+        if isinstance(answers, BaseException):
+            self._send_error(answers)
+        else:
+            self._send_reply(answers)
 
+        self._connection.finish_request()
+
+    def _send_reply(self, answers: Answers) -> None:
+        try:
             self._context.answers = answers
             reply = self._form.reply(self._parsed_body, answers)
             self._connection.send(reply, self._context.request_id)
@@ -234,9 +239,7 @@ class DirectRequest:
         except Exception as error:
             self._send_error(error)
 
-        self._connection.finish_request()
-
-    def _send_error(self, error: Exception) -> None:
+    def _send_error(self, error: BaseException) -> None:
         if isinstance(error, InvalidInput):
             self._reject(self._form.refusal(error))
         elif isinstance(error, Overloaded):

@@ -54,7 +54,10 @@ class BodyParser:
             self._idle_timer = loop.call_later(IDLE_S, self._thread.submit, self._end_if_grown)
 
         if error is not None:
-            raise error
+            try:
+                raise error
+            finally:
+                del error  # A cycle with its traceback would keep the body until the next garbage collection.
         parsed: T = result
         return parsed
 

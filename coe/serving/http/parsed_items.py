@@ -56,7 +56,7 @@ class ParsedItems(dict[str, np.ndarray]):
     def _check_not_empty(self) -> None:
         if not self:
             _, _, first_error = self._errors[0]
-            raise first_error
+            raise type(first_error)(first_error.problems)  # Raising the stored one would make a reference cycle.
 
     def with_errors(self, answers: Sequence[dict[str, Any]]) -> list[dict[str, Any]]:
         """Return an entry for every item of the request, given the answers to the valid ones."""
