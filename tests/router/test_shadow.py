@@ -18,7 +18,6 @@ from coe.serving.http.protocol import answer_headers
 from coe.types import Cascade, Placement, Tier
 from coe.types.cascades import ProbabilityScale
 from coe.types.records import Audit, Auditing
-from tests.router.scripted_case import TWO_TIERS, ScriptedService, sure
 from tests.support import factories
 
 TABLE = factories.table(n=150, classes=3)
@@ -114,15 +113,6 @@ def test_each_side_of_a_live_share_gets_its_own_answers(position: str) -> None:
     assert not any(on_live_side[int(audit.query_id)] for audit in audits)
     changed = (route(cascade.unmonitored, TABLE).answer != TABLE.answers[:, 3]) & ~on_live_side
     assert sum(audit.outcome == "differs" for audit in audits) == changed.sum()
-
-
-def test_the_live_share_holds_for_a_client_that_repeats_its_id_and_its_input() -> None:
-    cascade = TWO_TIERS.model_copy(update={"shadow_of": "large", "live_share": 0.3})
-    service = ScriptedService(cascade, {"small": [sure(1)], "large": [sure(2)]}, call_s={"small": 0, "large": 0})
-
-    requests = service.run_together(*(service.request([0], after_s=0.01 * number) for number in range(400)))
-
-    assert np.mean([answer.side == "cascade" for (answer,) in requests]) == pytest.approx(0.3, abs=0.08)
 
 
 def test_the_reference_is_planned_for_the_shadow_and_the_live_escalations() -> None:

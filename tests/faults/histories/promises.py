@@ -5,14 +5,21 @@ from collections import Counter
 from collections.abc import Iterator
 from itertools import chain
 
-from coe.ledger.report.sums.audits import audited
-from coe.types.records import Answer
-from tests.faults.histories.draws import FIRST_OF_THREE, LAST, LOOSE, STRICT
-from tests.faults.histories.replicas import BAD_SERIAL, CONFIDENCE, TRUTH, VOTE
-from tests.faults.histories.world import History, Reply
+from scipy.special import bdtr
 
-MAX_DEVIATIONS = 5
-"""The standard deviations by which a share may miss its target."""
+from coe.cost.node_room import ROUTER_GIB
+from coe.ledger.report.sums.audits import audited, audited_by_hour
+from coe.ledger.summing import Tally
+from coe.types.records import Answer
+from tests.faults.histories.clients import REPEATED_ID, Reply
+from tests.faults.histories.draws import FIRST_OF_THREE, LAST, LOOSE, STRICT
+from tests.faults.histories.inputs import BAD_SERIAL
+from tests.faults.histories.world import History
+
+MAX_ITEM_BYTES = ROUTER_GIB * 2**30 / 2
+"""A router at rest takes the other half of its memory."""
+UNLIKELY = 1e-6
+"""The probability below which a count is not put down to chance."""
 
 
 def broken_promises(history: History) -> list[str]:
@@ -23,6 +30,8 @@ def broken_promises(history: History) -> list[str]:
         credit_covers_early_answers,
         audits_bound_the_true_share,
         live_share_holds,
+        verdict_follows_the_evidence,
+        memory_is_bounded,
         bad_input_costs_little,
         other_clients_are_answered,
     )
@@ -44,10 +53,10 @@ def answers_are_right(history: History) -> Iterator[str]:
             threshold = LOOSE if answer.borderline == "answered" else STRICT
 
         is_early = answer.tier < last_tier
-        is_shadowed = answer.side == "reference" or history.setting.live_share == 0
-        if answer.answer != reply.item[VOTE if is_early else TRUTH]:
+        is_shadowed = history.setting.live_share is not None and answer.side != "cascade" and not reply.is_test
+        if answer.answer != (reply.row.vote if is_early else reply.row.truth):
             yield f"{reply} has another class than its model gave"
-        if is_early and (reply.item[CONFIDENCE] < threshold or is_shadowed):
+        if is_early and (reply.row.confidence < threshold or is_shadowed):
             yield f"{reply} should have escalated"
 
 
@@ -78,48 +87,83 @@ def credit_covers_early_answers(history: History) -> Iterator[str]:
 
 
 def audits_bound_the_true_share(history: History) -> Iterator[str]:
-    """The report's figures describe the answers that clients got in the period that it states."""
-    figures = audited(history.plan.cascade, chain(*history.ledgers), 0.0)
-    if history.setting.live_share is not None or figures.early is None:
+    """The report's figures describe the answers that clients got, whether it reads the lines or their sums."""
+    if history.setting.live_share is not None:
         return
 
-    served = [
-        (reply, answer)
-        for reply, answer in _regular(history)
-        if not reply.is_test and answer.done_s > figures.window_start_s
-    ]
-    early = sum(answer.tier < history.setting.tiers - 1 for _, answer in served) / len(served)
-    differing = sum(answer.answer != reply.item[TRUTH] for reply, answer in served) / len(served)
+    cascade = history.plans[0].cascade
+    records = list(chain(*history.ledgers))
+    tally = Tally()
+    tally.add(records)
 
-    if not math.isclose(figures.early, early, abs_tol=0.01):
-        yield f"{early:.1%} of the answers were early, and the report says {figures.early:.1%}"
-    if not figures.low <= differing <= figures.high:
-        yield f"{differing:.1%} of the answers differ, and the report says {figures.low:.1%} to {figures.high:.1%}"
+    for figures in (audited(cascade, records, 0.0), audited_by_hour(cascade, tally.hours, 0.0)):
+        if figures.early is None:
+            continue
+
+        served = [
+            (reply, answer)
+            for reply, answer in _regular(history)
+            if not reply.is_test and answer.done_s > figures.window_start_s
+        ]
+        early = sum(answer.tier < history.setting.tiers - 1 for _, answer in served) / len(served)
+        differing = sum(answer.answer != reply.row.truth for reply, answer in served) / len(served)
+
+        if not math.isclose(figures.early, early, abs_tol=0.01):
+            yield f"{early:.1%} of the answers were early, and the report says {figures.early:.1%}"
+        if not figures.low <= differing <= figures.high:
+            yield f"{differing:.1%} of the answers differ, and the report says {figures.low:.1%} to {figures.high:.1%}"
 
 
 def live_share_holds(history: History) -> Iterator[str]:
-    """The cascade answers its share of the queries, whatever their IDs are."""
-    share = history.setting.live_share
-    if not share:
-        return
+    """The cascade answers its share of each client's queries, whatever their IDs are."""
+    live: Counter[tuple[float, bool]] = Counter()
+    drawn: Counter[tuple[float, bool]] = Counter()
 
     # A query in shadow mode is lost more often, so the ledger's rejections count too.
-    sides = [record.side for record in chain(*history.ledgers) if isinstance(record, Answer)]
-    live = sides.count("cascade")
-    drawn = live + sides.count("reference")
-    if abs(live - share * drawn) > MAX_DEVIATIONS * math.sqrt(drawn * share * (1 - share)):
-        yield f"{live} of {drawn} queries were live"
+    for plan, ledger in zip(history.plans, history.ledgers, strict=True):
+        for record in ledger:
+            if isinstance(record, Answer) and record.side in ("cascade", "reference"):
+                group = plan.cascade.live_share, record.query_id == REPEATED_ID
+                drawn[group] += 1
+                live[group] += record.side == "cascade"
+
+    for group, count in drawn.items():
+        share, _ = group
+        if min(bdtr(live[group], count, share), bdtr(count - live[group], count, 1 - share)) < UNLIKELY:
+            yield f"{live[group]} of {count} queries were live, at a share of {share}"
+
+
+def verdict_follows_the_evidence(history: History) -> Iterator[str]:
+    """Every label counts under any later plan, a failure keeps the cascade from going live, and drift ends a pass."""
+    judgment = history.judgment
+    if judgment is None:
+        return
+
+    expected = {"good": True, "bad": False, "drifting": None}[history.setting.labels]
+    if judgment.holds is not expected:
+        yield f"the verdict on {history.setting.labels} traffic is {judgment.holds}"
+    if judgment.is_refused != (expected is False):
+        yield f"the verdict should be {expected}, and going live is {'refused' if judgment.is_refused else 'allowed'}"
+    if judgment.unmatched_labels:
+        yield f"{judgment.unmatched_labels} of {len(history.labels)} labels match no answer"
+
+
+def memory_is_bounded(history: History) -> Iterator[str]:
+    """The items that a router refers to anywhere fit into the memory that its plan reserves."""
+    if history.peak_bytes > MAX_ITEM_BYTES:
+        yield f"a router held {history.peak_bytes >> 20} MiB of items"
 
 
 def bad_input_costs_little(history: History) -> Iterator[str]:
-    """An input costs one replica, and a second only in a trial that leaves another running."""
+    """An input costs one replica. In the last tier, it may cost a second in a trial that leaves another running."""
     setting = history.setting
     losses = [loss for loss in history.losses if BAD_SERIAL in loss.serials]
     if len(losses) < 2 or (setting.routers == 1 and setting.change == "restart"):  # A lone router's successor is new.
         return
 
     first, trial, *further = losses
-    if further or trial.serials != (BAD_SERIAL,) or (first.serials == (BAD_SERIAL,) and setting.replicas <= 2):
+    may_have_trial = setting.victim == LAST and (first.serials != (BAD_SERIAL,) or setting.replicas > 2)
+    if further or trial.serials != (BAD_SERIAL,) or not may_have_trial:
         yield f"it cost {len(losses)} replicas: {losses}"
     if setting.replicas > 1 and not trial.survivors:
         yield f"it took the last replica: {losses}"
@@ -133,9 +177,9 @@ def other_clients_are_answered(history: History) -> Iterator[str]:
         return
 
     excused = {BAD_SERIAL}
-    if setting.victim == LAST and (setting.replicas <= 2 or setting.fault != "kill"):
+    if setting.victim == LAST and (setting.replicas <= 2 or setting.fault in ("hang", "crash")):
         excused.update(serial for loss in history.losses for serial in loss.serials)
 
     lost = [reply for reply in history.replies if not reply.answer or reply.answer.status != "ok"]
-    if innocent := [reply for reply in lost if reply.serial not in excused]:
+    if innocent := [reply for reply in lost if reply.row.serial not in excused]:
         yield f"{len(innocent)} of {len(history.replies)} queries were lost, first {innocent[0]}; {history.losses}"

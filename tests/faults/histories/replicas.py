@@ -6,17 +6,19 @@ from dataclasses import dataclass, field
 
 import numpy as np
 
-from coe.router.queries import MemberReply, NoReplica, ReplicaLost, Withdrawn
+from coe.router.queries import MemberReply, NodeLost, NoReplica, ReplicaLost, Withdrawn
 from coe.serving.surroundings import ModelAccess
 from coe.serving.transport import OVERDUE_BATCHES
 from coe.types import Placement, Plan
 from tests.faults.histories.draws import LAST, Setting
+from tests.faults.histories.inputs import BAD_SERIAL, rows_of
 
-CONFIDENCE, VOTE, TRUTH, SERIAL = range(4)
-"""The numbers of an item: what the voters say, what the last model says, and a number of its own."""
-BAD_SERIAL = -1
-RESTART_AFTER_S = 36.0
-"""The time until a hung replica fails its health check."""
+STOPS_AFTER_S = {"hang": 8.0, "node": 8.0, "crash": 0.001, "kill": 0.001}
+"""The time until a replica's calls fail. A hang takes longer in reality, but this outlasts every query too."""
+PAUSE_S = 2.5
+"""It exceeds the SLO, but not the time for which a query waits for the last tier."""
+ROOMY_SPEEDUP = 10
+"""How many times faster than planned the models are in a history without a peak."""
 
 
 @dataclass(eq=False)
@@ -43,50 +45,52 @@ class Fleet:
     Attributes:
         listed: The replicas of each model that Serve lists as running.
         losses: The calls that have cost a replica.
-        kills_next_call: Whether the victim's next call loses its replica through no fault of its own.
+        strikes_next_call: Whether the fault strikes the victim's next call, whatever its items are.
     """
 
     def __init__(self, plan: Plan, setting: Setting) -> None:
         self.listed = {p.member: [Replica() for _ in range(p.replicas)] for p in plan.placements}
         self.members = {p.deployment: p.member for p in plan.placements}
         self.losses: list[Loss] = []
-        self.kills_next_call = False
+        self.strikes_next_call = False
         self._setting = setting
         self._classes = len(plan.pool.classes)
 
     async def run(self, replica: Replica, placement: Placement, batch: np.ndarray) -> MemberReply:
         """Run a batch whose turn has come."""
         member = placement.member
-        if member == self._setting.victim and (self.kills_next_call or BAD_SERIAL in batch[:, SERIAL]):
-            await self._lose(replica, member, batch)
+        rows = rows_of(batch)
+        serials = tuple(row.serial for row in rows)
+        if member == self._setting.victim and (self.strikes_next_call or BAD_SERIAL in serials):
+            self.strikes_next_call = False
+            await (asyncio.sleep(PAUSE_S) if self._setting.fault == "pause" else self._lose(replica, member, serials))
 
-        busy_s = placement.batch_s(len(batch))
+        busy_s = placement.batch_s(len(batch)) / (1 if self._setting.has_peak else ROOMY_SPEEDUP)
         await asyncio.sleep(busy_s)
 
-        confidence = np.ones(len(batch)) if member == LAST else batch[:, CONFIDENCE]
-        answers = batch[:, TRUTH if member == LAST else VOTE].astype(int)
         probs = np.zeros((len(batch), self._classes), dtype=np.float32)
-        probs[np.arange(len(batch)), answers] = confidence
-        probs[np.arange(len(batch)), 1 - answers] = 1 - confidence
+        for index, row in enumerate(rows):
+            answer, confidence = (row.truth, 1.0) if member == LAST else (row.vote, row.confidence)
+            probs[index, answer] = confidence
+            probs[index, 1 - answer] = 1 - confidence
         return MemberReply(probs, busy_s, "node")
 
-    async def _lose(self, replica: Replica, member: str, batch: np.ndarray) -> None:
+    async def _lose(self, replica: Replica, member: str, serials: tuple[int, ...]) -> None:
         loop = asyncio.get_running_loop()
         listed = self.listed[member]
-        self.kills_next_call = False
 
         replica.is_hung = True
         survivors = sum(not other.is_hung for other in listed)
-        self.losses.append(Loss(loop.time(), tuple(batch[:, SERIAL].astype(int).tolist()), survivors))
+        self.losses.append(Loss(loop.time(), serials, survivors))
 
-        hang_s = RESTART_AFTER_S if self._setting.fault == "hang" else 0.001
+        hang_s = STOPS_AFTER_S[self._setting.fault]
         unlisted_s = hang_s + self._setting.notice_s
         loop.call_later(hang_s, setattr, replica, "has_stopped", True)
         loop.call_later(unlisted_s, listed.remove, replica)
         loop.call_later(unlisted_s + self._setting.replacement_s, listed.append, Replica())
 
         await asyncio.sleep(hang_s + 1e-6)
-        raise ReplicaLost
+        raise NodeLost if self._setting.fault == "node" else ReplicaLost
 
 
 @dataclass
