@@ -31,6 +31,7 @@ import contextlib
 import difflib
 import io
 import json
+import linecache
 import os
 import re
 import shlex
@@ -296,6 +297,13 @@ def _stale_plot(path: Path) -> dict[Path, str]:
     return {} if _mask(drawn, varies=False) == _mask(stored, varies=False) else {path: drawn}
 
 
+def _run_cell(source: str, variables: dict[str, object]) -> None:
+    """Run a cell, and keep its source where Jupyter does, so that its functions can be saved."""
+    name = f"<cell {hash(source)}>"
+    linecache.cache[name] = (len(source), None, source.splitlines(keepends=True), name)
+    exec(compile(source, name, "exec", dont_inherit=True), variables)
+
+
 def run_notebook(notebook: Path, workspace: Path) -> dict[Path, str]:
     """Run the cells of a notebook in a new folder under `workspace`, and return its current content if it is stale."""
     text = notebook.read_text(encoding="utf-8")
@@ -307,7 +315,7 @@ def run_notebook(notebook: Path, workspace: Path) -> dict[Path, str]:
             if cell["cell_type"] != "code":
                 continue
             with contextlib.redirect_stdout(io.StringIO()) as stdout:
-                exec("".join(cell["source"]), variables)
+                _run_cell("".join(cell["source"]), variables)
             lines = stdout.getvalue().splitlines(keepends=True)
             cell["outputs"] = [{"name": "stdout", "output_type": "stream", "text": lines}] if lines else []
 

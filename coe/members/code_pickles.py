@@ -4,8 +4,8 @@ Such code is defined in a notebook, in the main script, or in a module that is n
 holds only the attributes that its code reads. It begins with a header, which has the version of this format and lists
 the captures (`coe.members.captures`). This module can be the `pickle_module` of `torch.save`.
 
-A function is saved as source code (`coe.members.function_source`), which other versions of Python can load too. Only a
-function without a source is saved as bytecode.
+A function is saved as source code (`coe.members.function_source`), which other versions of Python can load too. A
+function without a source cannot be saved.
 """
 
 from __future__ import annotations
@@ -15,6 +15,7 @@ import io
 import json
 import marshal
 import os
+import pickle
 import re
 import site
 import sys
@@ -30,6 +31,7 @@ from typing import Any, TypeGuard
 import cloudpickle
 
 from coe.errors import InvalidInput, Problem, check_version
+from coe.members.bytecode_sources import recompile
 from coe.members.captures import Capture, KnownRows, Survey, survey, variables_named_by
 from coe.members.code_reads import (
     OPEN_ATTRIBUTES,
@@ -260,12 +262,9 @@ def is_local_module(name: str) -> bool:
 
 def _reduce_code(code: CodeType) -> tuple[Any, ...]:
     source = function_source(code)
-    if source is not None:
-        return load_source, (source.text, source.depth, code.co_freevars)
-
-    # The output of `marshal` depends on reference counts, which are always the same in a new copy.
-    duplicate = marshal.loads(marshal.dumps(_without_folders(code)))
-    return load_code, (PYTHON, marshal.dumps(duplicate), code.co_qualname)
+    if source is None:
+        raise pickle.PicklingError(f"{code.co_qualname} has no source code, or its file has changed since it was run")
+    return load_source, (source.text, source.depth, code.co_freevars)
 
 
 @contextmanager
@@ -295,12 +294,6 @@ def _is_compiled(function: FunctionType) -> TypeGuard[Any]:
     """Return whether a function is the wrapper of `torch.compile`, which holds the state of its compiler."""
     is_from_compiler = str(function.__globals__.get("__name__")).startswith("torch._dynamo.")
     return is_from_compiler and hasattr(function, "__wrapped__")
-
-
-def _without_folders(code: CodeType) -> CodeType:
-    """Keep only the name of the source file. The folder of a notebook's cell changes with every kernel."""
-    constants = tuple(_without_folders(value) if isinstance(value, CodeType) else value for value in code.co_consts)
-    return code.replace(co_filename=PurePath(code.co_filename).name, co_consts=constants)
 
 
 # --- Parts of modules -------------------------------------------------------------------------------------------------
@@ -383,12 +376,7 @@ def fill_module(module: ModuleType, attributes: Mapping[str, Any]) -> None:
     vars(module).update(attributes)
 
 
-def load_code(python: str, content: bytes, name: str = "") -> CodeType:
-    """Load bytecode, which could crash another version of Python. The function's name is only for the error."""
-    if python != PYTHON:
-        found = f"the function {name}, which had no source file when it was saved" if name else ""
-        remedy = f"use Python {python}, or save the project again with Python {PYTHON}"
-        raise InvalidInput(Problem("pickle", f"contains code for Python {python}", found, remedy))
-
-    code: CodeType = marshal.loads(content)
+def load_code(python: str, content: bytes, _name: str = "") -> CodeType:
+    """Load the bytecode in a pickle of an earlier release. That of another version of Python could crash this one."""
+    code: CodeType = marshal.loads(content) if python == PYTHON else recompile(python, content)
     return code

@@ -31,12 +31,12 @@ from collections.abc import Iterator, Sequence
 from contextlib import suppress
 from dataclasses import dataclass
 from functools import lru_cache
-from types import CodeType
+from types import CellType, CodeType, FunctionType
 from typing import Any
 
 from coe.errors import InvalidInput, Problem
 
-_Definition = ast.FunctionDef | ast.AsyncFunctionDef | ast.Lambda
+Definition = ast.FunctionDef | ast.AsyncFunctionDef | ast.Lambda
 _SCOPES = (ast.FunctionDef, ast.AsyncFunctionDef, ast.ClassDef)
 _LOCALS = "<locals>"
 
@@ -65,7 +65,7 @@ def function_source(code: CodeType) -> FunctionSource | None:
             code = _before_renaming(tree, code)
 
         for definition in _candidates(tree, code):
-            statements, depth = _in_scopes(_without_values(definition), code)
+            statements, depth = _in_scopes(_without_values(definition), code.co_qualname, code.co_freevars)
 
             # Python compiles `torch.relu(x)` differently if the same file, or notebook statement, imports `torch`.
             for imports in (list(_imports(tree)), []):
@@ -73,6 +73,12 @@ def function_source(code: CodeType) -> FunctionSource | None:
                 if _behavior(_compile(module, code.co_filename, depth)) == _behavior(code):
                     return FunctionSource(ast.unparse(ast.Module([*_future(code), *statements], [])), depth)
     return None
+
+
+def source_in_scopes(definition: Definition, qualified_name: str, free_variables: Sequence[str]) -> FunctionSource:
+    """Return the source of a definition in the place of another function."""
+    statements, depth = _in_scopes(_without_values(definition), qualified_name, free_variables)
+    return FunctionSource(ast.unparse(ast.fix_missing_locations(ast.Module(statements, []))), depth)
 
 
 def load_source(text: str, depth: int, free_variables: tuple[str, ...]) -> CodeType:
@@ -104,7 +110,16 @@ def _file_text(code: CodeType) -> str:
         return f"lambda _cls, {fields}: _tuple_new(_cls, ({fields}))"
 
     linecache.checkcache(code.co_filename)
-    return "".join(linecache.getlines(code.co_filename))
+    return "".join(linecache.getlines(code.co_filename) or _interactive_lines(code))
+
+
+def _interactive_lines(code: CodeType) -> list[str]:
+    """Return the input of Python's prompt or of ``python -c`` that defines a function. It has no file name."""
+    function = FunctionType(code, {"__name__": "__main__"}, closure=tuple(CellType() for _ in code.co_freevars))
+    try:
+        return inspect.findsource(function)[0]
+    except OSError:
+        return []
 
 
 @lru_cache(maxsize=32)
@@ -112,12 +127,12 @@ def _parse(text: str) -> ast.Module:
     return ast.parse(text)
 
 
-def _candidates(tree: ast.Module, code: CodeType) -> list[_Definition]:
+def _candidates(tree: ast.Module, code: CodeType) -> list[Definition]:
     """Return the definitions with a function's name, the nearest to its line first."""
     definitions = [
         node
         for node in ast.walk(tree)
-        if isinstance(node, _Definition) and getattr(node, "name", "<lambda>") == code.co_name
+        if isinstance(node, Definition) and getattr(node, "name", "<lambda>") == code.co_name
     ]
     return sorted(definitions, key=lambda node: abs(node.lineno - code.co_firstlineno))
 
@@ -133,7 +148,7 @@ def _before_renaming(tree: ast.Module, code: CodeType) -> CodeType:
     return code
 
 
-def _without_values(definition: _Definition) -> ast.stmt:
+def _without_values(definition: Definition) -> ast.stmt:
     """Return a definition without decorators, defaults and annotations, which are not part of its code."""
     bare = copy.deepcopy(definition)
     bare.args.defaults = []
@@ -150,11 +165,11 @@ def _without_values(definition: _Definition) -> ast.stmt:
     return bare
 
 
-def _in_scopes(statement: ast.stmt, code: CodeType) -> tuple[list[ast.stmt], int]:
+def _in_scopes(statement: ast.stmt, qualified_name: str, free_variables: Sequence[str]) -> tuple[list[ast.stmt], int]:
     """Nest a definition in the classes and functions of its qualified name. Also returns their number."""
-    parts = code.co_qualname.split(".")
+    parts = qualified_name.split(".")
     scopes = [(name, following) for name, following in itertools.pairwise(parts) if name != _LOCALS]
-    variables = ast.parse("\n".join(f"{name} = None" for name in code.co_freevars)).body
+    variables = ast.parse("\n".join(f"{name} = None" for name in free_variables)).body
 
     statements = [statement]
     for name, following in reversed(scopes):

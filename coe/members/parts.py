@@ -67,7 +67,7 @@ class ModelParts:
         modules = [path.partition(":")[0] for path in import_paths if ":" in path]
         if member.runner == "sklearn":
             modules += [str(name).rpartition(".")[0] for name in member.options.get("trusted", ())]
-        if member.runner in ("sklearn", "torch") and not member.model:
+        if member.runner in ("sklearn", "torch", "callable") and not member.model:
             modules += map(str, member.options.get("modules", ()))
         return modules
 

@@ -31,6 +31,7 @@ from typing import IO, Any
 
 from coe.errors import InvalidInput, Problem, model_location
 from coe.io.storage.compression import decompressed
+from coe.members.bytecode_sources import sources_in
 from coe.members.code import imported, imported_module
 from coe.members.parts import weight_names
 from coe.members.remote import forget, is_uri, resolved
@@ -116,14 +117,16 @@ def loading(name: str, member: Member, base_dir: Path, hint: str = "") -> Iterat
     """A context for unpickling, in which failures become `InvalidInput`. hint: their likely cause, if one is known.
 
     Classes that the training script defined itself are pickled under ``__main__``. They are looked up in the option ``modules``.
+    So are functions that the pickle holds as the bytecode of another Python.
     """
     main, stand_in = sys.modules["__main__"], ModuleType("__main__")
-    for module in member.options.get("modules", ()):
-        names = vars(imported_module(module, member, base_dir))
-        vars(stand_in).update({key: value for key, value in names.items() if not key.startswith("__")})
+    modules = [imported_module(module, member, base_dir) for module in member.options.get("modules", ())]
+    for module in modules:
+        vars(stand_in).update({key: value for key, value in vars(module).items() if not key.startswith("__")})
     sys.modules["__main__"] = stand_in
     try:
-        yield
+        with sources_in(modules):
+            yield
     except InvalidInput as error:
         raise InvalidInput(
             replace(problem, where=f"model '{member.name}': {name}") for problem in error.problems

@@ -17,6 +17,7 @@ from coe.members.code_reads import attribute_names, computes_attribute_names
 
 _DATACLASS_OPTIONS = ("init", "repr", "eq", "order", "unsafe_hash", "frozen")
 _FIELD_OPTIONS = ("default", "default_factory", "init", "repr", "hash", "compare", "kw_only")
+_IS_INIT_VAR = "is_init_var"
 _DATACLASS_ATTRIBUTES = ("__dataclass_fields__", "__dataclass_params__", "__replace__")
 _LAZY_ANNOTATIONS = ("__annotations_cache__", "__classdictcell__")
 _TRAINING_PREFIXES = ("on_", "configure_")
@@ -50,11 +51,8 @@ def with_saved_attributes(cls: type, reduced: tuple[Any, ...]) -> tuple[Any, ...
 
 
 def _is_plain_dataclass(cls: type) -> bool:
-    """Return whether a class is a dataclass without slots, `ClassVar` and `InitVar`, which are hard to redeclare."""
-    fields = vars(cls).get("__dataclass_fields__")
-    if fields is None or "__slots__" in vars(cls) or "__pydantic_fields__" in vars(cls):
-        return False
-    return len(dataclasses.fields(cls)) == len(fields)
+    """Return whether the standard library has made this class itself a dataclass."""
+    return "__dataclass_fields__" in vars(cls) and "__pydantic_fields__" not in vars(cls)
 
 
 def _is_generated(attribute: Any) -> bool:
@@ -64,11 +62,14 @@ def _is_generated(attribute: Any) -> bool:
 
 
 def _own_fields(cls: type) -> Iterator[tuple[str, dict[str, Any]]]:
-    """Yield the arguments of `dataclasses.field` for the fields that a class does not inherit."""
+    """Yield the arguments of `dataclasses.field` for the fields and each `InitVar` that a class does not inherit."""
     annotations = get_annotations(cls, format=Format.FORWARDREF)
-    for field in dataclasses.fields(cls):
-        if field.name in annotations:
+    for field in vars(cls)["__dataclass_fields__"].values():
+        kind = field._field_type.name  # only this tells the kinds apart if annotations are texts
+        if field.name in annotations and kind != "_FIELD_CLASSVAR":
             options = {name: getattr(field, name) for name in _FIELD_OPTIONS} | {"metadata": dict(field.metadata)}
+            if kind == "_FIELD_INITVAR":
+                options[_IS_INIT_VAR] = True
             yield field.name, {name: value for name, value in options.items() if value is not dataclasses.MISSING}
 
 
@@ -81,9 +82,9 @@ def fill_dataclass(
 
     # `dataclass` would look up an annotation that is a text in the class's module, which does not exist here.
     annotations = get_annotations(cls)
-    cls.__annotations__ = dict.fromkeys(fields, object)
+    cls.__annotations__ = {name: dataclasses.InitVar if _IS_INIT_VAR in fields[name] else object for name in fields}
     for name, arguments in fields.items():
-        setattr(cls, name, dataclasses.field(**arguments))
+        setattr(cls, name, dataclasses.field(**{key: arguments[key] for key in arguments.keys() - {_IS_INIT_VAR}}))
 
     dataclasses.dataclass(cls, **options)
     cls.__annotations__ = annotations

@@ -308,7 +308,8 @@ def _fields(where: str, form: Mapping[str, Any], folder: Path, *, is_short: bool
     if "preprocess" in rest:
         fields["preprocess"] = _preprocess(f"{where}.preprocess", str(rest.pop("preprocess")), folder, rest)
     if runner == "callable" and rest.get("pickle"):
-        fields["weights"], known = _file(at, value, folder, None), ("pickle", "sha256")
+        fields["weights"], known = _file(at, value, folder, None), pickles.OPTIONS
+        _check_names(at, "modules", rest | options)
     elif runner == "sklearn" or (runner == "torch" and rest.get("pickle")):
         fields["weights"], known = value, known or pickles.OPTIONS
         rest |= _saved_objects(at, value, rest | options, folder)
@@ -341,8 +342,7 @@ def _preprocess(where: str, name: str, folder: Path, options: Mapping[str, Any])
 def _saved_objects(where: str, first: str, given: Mapping[str, Any], folder: Path) -> dict[str, Any]:
     """Check the files of an estimator or a whole module. Returns the option ``modules``, where pickles refer to some."""
     for key in ("then", "modules"):
-        if not isinstance(names := given.get(key, []), list) or not all(isinstance(name, str) for name in names):
-            raise _invalid(where, f"{key} must be a list of names", repr(names), f"write {key}: [NAME]")
+        _check_names(where, key, given)
     modules = list(given.get("modules", ()))
     pieces = [first, *given.get("then", ())]
     if len(pieces) > 1 and not given.get("pickle") and (pickled := list(filter(pickles.is_pickle, pieces))):
@@ -352,6 +352,11 @@ def _saved_objects(where: str, first: str, given: Mapping[str, Any], folder: Pat
         if not is_uri(name) and not name.lower().endswith(".skops"):
             modules += pickles.own_modules(folder / Path(name).expanduser(), folder)
     return {"modules": list(dict.fromkeys(modules))} if modules else {}
+
+
+def _check_names(where: str, key: str, given: Mapping[str, Any]) -> None:
+    if not isinstance(names := given.get(key, []), list) or not all(isinstance(name, str) for name in names):
+        raise _invalid(where, f"{key} must be a list of names", repr(names), f"write {key}: [NAME]")
 
 
 def _hub_model(where: str, kind: str, value: str, folder: Path) -> dict[str, str]:

@@ -2,6 +2,7 @@
 
 import importlib
 import inspect
+import itertools
 import os
 import pickle
 import subprocess
@@ -46,10 +47,14 @@ def notebook(tmp_path, monkeypatch):
     for name, source in PACKAGE.items():
         (tmp_path / name).write_text(source)
     monkeypatch.syspath_prepend(tmp_path)
+    numbers = itertools.count()
 
     def run(cell, **variables):
         namespace = {"__name__": "__main__", "__file__": f"/home/{MARK}/cells.py", "np": np, **variables}
-        exec(f"import helpers\nfrom helpers import numbers\n{cell}", namespace)
+        source = f"import helpers\nfrom helpers import numbers\n{cell}"
+        path = tmp_path / f"cell-{next(numbers)}.txt"
+        path.write_text(source)
+        exec(compile(source, path, "exec"), namespace)
         return namespace["model"]
 
     yield run
@@ -275,6 +280,24 @@ def model(x):
     is_generated = config < SAVED and hash(SAVED) == hash(Config()) and repr(config).endswith("offset=0)")
     return is_generated * config.factor * x
 """,
+    "dataclass-with-slots-and-other-variables": """
+from dataclasses import InitVar, dataclass
+from typing import ClassVar
+
+@dataclass(frozen=True, slots=True)
+class Config:
+    base: ClassVar[int] = 3
+    extra: InitVar[int]
+    factor: int = 1
+
+    def __post_init__(self, extra):
+        object.__setattr__(self, "factor", self.factor + extra)
+
+SAVED = Config(1, 2)
+
+def model(x):
+    return (SAVED == Config(2)) * SAVED.factor * Config.base * x
+""",
     "named-tuple-and-enum": """
 import enum
 from typing import NamedTuple
@@ -343,16 +366,6 @@ def test_code_from_a_file_is_saved_without_bytecode(tmp_path, monkeypatch, sourc
     assert b"load_code" not in code_pickles.dumps(model)
 
 
-def test_bytecode_with_a_slice_is_saved_alike_whoever_holds_its_constants():
-    model = eval("lambda x: x[1:] + [2.5, 'some text']")
-    content = code_pickles.dumps(model)
-
-    held = [*model.__code__.co_consts, model.__code__.co_names, model.__code__.co_linetable]
-
-    assert code_pickles.dumps(model) == content, held
-    assert pickle.loads(content)([0, 1]) == [1, 2.5, "some text"]
-
-
 def test_a_class_is_saved_alike_before_and_after_its_annotations_are_read(tmp_path):
     model = run_script(tmp_path / "script.py", "class model:\n    factor: int = 9\n")
     content = code_pickles.dumps(model)
@@ -379,15 +392,24 @@ def test_a_source_has_neither_comments_nor_the_rest_of_its_file(tmp_path):
 
 
 @pytest.mark.parametrize("edited", ["def model(x):\n    return 9.0 * x\n", "def model(x:\n", ""])
-def test_a_function_whose_file_was_edited_keeps_its_bytecode(tmp_path, monkeypatch, edited):
+def test_a_function_whose_file_was_edited_is_refused(tmp_path, edited):
     model = run_script(tmp_path / "script.py", "def model(x):\n    return 9 * x\n")
     (tmp_path / "script.py").write_text(edited)
 
-    content = code_pickles.dumps(model)
+    with pytest.raises(pickle.PicklingError, match="model has no source code, or its file has changed"):
+        code_pickles.dumps(model)
 
-    assert repr(pickle.loads(content)(2)) == "18"
-    with pytest.raises(coe.InvalidInput, match="the function model, which had no source file.*; use Python 3"):
-        load_in_another_python(content, monkeypatch)
+
+@pytest.mark.slow
+@pytest.mark.parametrize("option", ["-c", "-i"])
+def test_code_from_the_prompt_is_saved_as_source(tmp_path, monkeypatch, option):
+    lines = f"""from coe.members.code_pickles import dumps
+model = (lambda factor: lambda x: factor * x)(9)
+open({str(tmp_path / "model.pkl")!r}, "wb", buffering=0).write(dumps(model))
+"""
+    subprocess.run([sys.executable, option, *[lines] * (option == "-c")], input=lines, text=True, check=True)
+
+    assert load_in_another_python((tmp_path / "model.pkl").read_bytes(), monkeypatch)(2) == 18
 
 
 @pytest.mark.slow

@@ -173,11 +173,9 @@ def test_a_changed_pickle_needs_new_consent(tmp_path):
     assert needs_consent()
 
 
-def test_bytecode_of_another_python_is_not_loaded(tmp_path, monkeypatch):
-    project = create(tmp_path, {"small": eval("lambda x: 1.0 * (x[:, 0] > 0)"), "large": large})
-    monkeypatch.setattr(code_pickles, "PYTHON", "3.99")
-    with pytest.raises(coe.InvalidInput, match=r"small.pkl: contains code for Python 3\.\d+, .*; use Python"):
-        project.predictions()
+def test_a_function_without_source_code_is_refused(tmp_path):
+    with pytest.raises(coe.InvalidInput, match="'small'.* <lambda> has no source code.*'mymodels:predict'"):
+        create(tmp_path, {"small": eval("lambda x: 1.0 * (x[:, 0] > 0)"), "large": large})
 
 
 @pytest.mark.parametrize("library", ["pandas", "polars"])
@@ -221,7 +219,7 @@ def test_a_preprocessed_module_keeps_its_gpu_and_the_user_keeps_the_module(tmp_p
             return {"logits": super().forward(x)}
 
     def prepare(pixels):
-        assert pixels.dtype == torch.uint8
+        np.testing.assert_equal(str(pixels.dtype), "torch.uint8")  # pytest rewrites an `assert`, which loses its source
         return pixels.flatten(1) / 255 - torch.tensor([0.5] * 16)
 
     torch.manual_seed(0)
