@@ -26,7 +26,7 @@ from coe.io.web.hub_files import download_hub_file
 SCHEMES = ("file", "http", "https", "s3", "gs", "hf")
 _URI = re.compile(r"([a-z][a-z0-9+.-]*)://", re.IGNORECASE)
 _HUB = re.compile(r"hf://(?P<repo>[^/@]+/[^/@]+)(?:@(?P<revision>[^/]+))?/(?P<file>.+)")
-_CONNECT_S = 30.0
+_TIMEOUT_S = 30.0
 
 
 def is_uri(name: str) -> bool:
@@ -104,7 +104,10 @@ def _download(uri: str, place: Path) -> None:
 def _copy_from_web(uri: str, file: IO[bytes]) -> None:
     import httpx
 
-    with httpx.stream("GET", uri, follow_redirects=True, timeout=_CONNECT_S) as response:
+    from coe.io.web.httpx_transport import OutgoingTransport
+
+    client = httpx.Client(transport=OutgoingTransport(), follow_redirects=True, timeout=_TIMEOUT_S)
+    with client, client.stream("GET", uri) as response:
         if response.status_code in (404, 410):
             raise InvalidInput(Problem(uri, "does not exist", f"HTTP {response.status_code}"))
         response.raise_for_status()

@@ -22,6 +22,7 @@ import orjson
 from coe.errors import Command, Unavailable
 from coe.io.data.dataset import DataSet
 from coe.io.web.api_keys import clean_key
+from coe.io.web.httpx_transport import OutgoingTransport
 from coe.io.web.load import Post, open_loop
 from coe.io.web.request_context import TEST_HEADER
 from coe.types import MISSING_VOTE
@@ -188,8 +189,8 @@ def _to_list(array: np.ndarray) -> list[object]:
 
 
 def _get(url: str, **options: Any) -> httpx.Response:
-    """Send a GET request. Like the load itself, it ignores any proxy that is set in the environment."""
-    with httpx.Client(mounts={"http://": None, "https://": None}) as client:
+    """Send a GET request. It takes the same way as the load."""
+    with httpx.Client(transport=OutgoingTransport()) as client:
         return client.get(url, **options)
 
 

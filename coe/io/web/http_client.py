@@ -1,24 +1,24 @@
 """The HTTP client of the gateway and of load tests: aiohttp, with errors that say whether a request may be billed.
 
-It follows no redirects, keeps no cookies and decodes nothing. Only ``HTTPS_PROXY`` is taken from the environment,
-since ``.netrc`` would add the operator's credentials to clients' requests.
+It follows no redirects, keeps no cookies and decodes nothing. It takes the proxy from `coe.io.web.outgoing`, since
+aiohttp would also read ``.netrc``, and add the operator's credentials to clients' requests.
 """
 
 from __future__ import annotations
 
 import asyncio
 import errno
-import ssl
 from collections.abc import AsyncIterable, AsyncIterator, Sequence
 from contextlib import suppress
-from urllib.request import getproxies, proxy_bypass
+from weakref import WeakSet
 
 import aiohttp
 from yarl import URL
 
+from coe.io.web.outgoing import connect_timeout_s, proxy_for, tls_context
+
 Header = tuple[bytes, bytes]
 
-CONNECT_S = 10.0
 IDLE_S = 50.0
 """The time after which an idle connection is closed. Most servers and load balancers close theirs after 60 s."""
 MAX_HEADER_BYTES = 2**16
@@ -65,6 +65,8 @@ class Response:
         try:
             return await self._response.content.readany()
         except _FAILURES as error:
+            if received := _received_before(error, self._response.content):
+                return received
             raise _broken_exchange(error, self._timeout_s) from None
 
     async def __aiter__(self) -> AsyncIterator[bytes]:
@@ -98,9 +100,10 @@ class HttpConnectionPool:
 
         self._origin = url.origin()
         self._idle_s = idle_s
-        self._proxy = proxy_of(url.host) if url.scheme == "https" else None
+        self._proxy = URL(proxy) if (proxy := proxy_for(origin)) else None
         self._has_connected = False
         self._session: aiohttp.ClientSession | None = None
+        self._unfinished: WeakSet[aiohttp.ClientResponse] = WeakSet()
         self._closing: asyncio.Task[None] | None = None
 
     async def request(
@@ -126,13 +129,14 @@ class HttpConnectionPool:
         """
         if self._session is None or self._session.closed:
             self._session = self._open_session()
+        session = self._session
 
-        connect_s = min(CONNECT_S, timeout_s)
+        connect_s = connect_timeout_s(timeout_s)
         deadline = asyncio.timeout(connect_s + timeout_s)  # `sock_read` starts only after the upload
         upload = None if isinstance(body, bytes) else _Upload(body, deadline, timeout_s)
         try:
             async with deadline:
-                response = await self._session.request(
+                response = await session.request(
                     method.decode(),
                     URL(f"{self._origin}{target.decode('latin-1')}", encoded=True),
                     headers=[(name.decode(), value.decode(errors="replace")) for name, value in headers],
@@ -150,11 +154,18 @@ class HttpConnectionPool:
                 raise upload.error from None
             raise _broken_exchange(error, timeout_s) from None
 
+        if session.closed:  # just after the head arrived
+            response.close()
+        elif not response.content.is_eof():
+            self._unfinished.add(response)
+
         self._has_connected = True
         return Response(response, timeout_s)
 
     async def close(self) -> None:
-        """Close all connections, even those in use."""
+        """Close all connections, even those in use. Their readers get what has arrived, and then `ConnectionLost`."""
+        for response in list(self._unfinished):  # closing the session would not wake their readers
+            response.close()
         if self._session is not None:
             await self._session.close()
 
@@ -165,7 +176,7 @@ class HttpConnectionPool:
 
     def _open_session(self) -> aiohttp.ClientSession:
         """Create the session, which needs the event loop of its requests."""
-        tls = ssl.create_default_context() if self._origin.scheme == "https" else True
+        tls = tls_context() if self._origin.scheme == "https" else True
         return aiohttp.ClientSession(
             connector=aiohttp.TCPConnector(limit=0, keepalive_timeout=self._idle_s, ssl=tls),
             cookie_jar=aiohttp.DummyCookieJar(),
@@ -187,14 +198,6 @@ class HttpConnectionPool:
         if cause.errno in _OWN_FAULTS and not is_unusable_address:
             return _OWN_FAULTS[cause.errno]
         return f"no connection: {cause.strerror or cause}"
-
-
-def proxy_of(host: str) -> URL | None:
-    """Return the proxy for HTTPS to a host, or None if there is none or ``NO_PROXY`` names the host."""
-    named = getproxies().get("https")
-    if not named or proxy_bypass(host):
-        return None
-    return URL(named if "://" in named else f"http://{named}")
 
 
 class _Upload:
@@ -225,6 +228,15 @@ class _Upload:
     def _expire_in(self, seconds: float) -> None:
         with suppress(RuntimeError):  # the server has responded early
             self._deadline.reschedule(asyncio.get_running_loop().time() + seconds)
+
+
+def _received_before(error: Exception, content: aiohttp.StreamReader) -> bytes:
+    """Return the data that a broken response still holds. aiohttp hands out none of it while the error is set."""
+    content.set_exception(None)  # type: ignore[arg-type]
+    try:
+        return content.read_nowait()
+    finally:
+        content.set_exception(error)
 
 
 def _broken_exchange(error: Exception, timeout_s: float) -> ConnectionLost:

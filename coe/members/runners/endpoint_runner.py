@@ -36,6 +36,7 @@ from coe.io.data.labels import listed
 from coe.io.data.records import as_numbers
 from coe.io.data.tensor_bytes import DTYPES, decoded, encoded, is_fractional
 from coe.io.web.api_keys import key_in_variable, quoted_reply
+from coe.io.web.httpx_transport import OutgoingTransport
 from coe.members.base import Batch, Runner
 from coe.members.column_tensors import DATATYPES, TABLE, ColumnTensors
 from coe.members.runners.output_reader import OutputReader
@@ -111,7 +112,7 @@ class EndpointRunner(Runner):
                 remedy = "export it on every node that calls this model"
                 raise self._invalid(f"{self._options.key} is not set", remedy=remedy)
             headers["Authorization"] = f"Bearer {token}"
-        transport = self._transport or httpx.HTTPTransport(retries=2)  # for connections, not for requests
+        transport = self._transport or OutgoingTransport(retries=2)  # for connections, not for requests
         self._client = httpx.Client(headers=headers, timeout=self._options.timeout_s, transport=transport)
         model = self._json(self._sent("GET", self._url))
         described = model.get("inputs") or ()

@@ -43,6 +43,7 @@ from coe.io.llm.reply_classes import Classes, class_reader
 from coe.io.llm.retry_after import retry_after_s
 from coe.io.llm.thinking import strip_thinking
 from coe.io.web.api_keys import key_in_variable, quoted_reply
+from coe.io.web.httpx_transport import OutgoingTransport
 from coe.members.base import Batch, BatchReply, Runner, row_numbers
 from coe.members.hub.classes import class_words
 from coe.members.remote import resolved
@@ -57,7 +58,7 @@ CLOSED = frozenset({401, 402, 403, 404, 405})
 ADJUSTED = ("temperature", "max_tokens")
 """Fields that are left out or renamed where the model refuses them, even where `extra` sets them. Its others stay as they are."""
 NOTHING_BILLED = TokenUsage()
-NEVER_SENT = (httpx.ConnectError, httpx.ConnectTimeout, httpx.PoolTimeout, httpx.UnsupportedProtocol)
+NEVER_SENT = (httpx.ConnectError, httpx.ProxyError, httpx.ConnectTimeout, httpx.PoolTimeout, httpx.UnsupportedProtocol)
 FIRST_PAUSE_S, LONGEST_PAUSE_S = 0.25, 8.0
 MAX_KEPT_CHARACTERS = 100
 
@@ -155,12 +156,9 @@ class OpenAIRunner(Runner):
         if options.items_file is not None:
             self._texts = self._read_texts(resolved(options.items_file, self._base_dir))
         most = options.max_concurrency
-        self._client = httpx.Client(
-            headers=headers,
-            timeout=options.timeout_s,
-            limits=httpx.Limits(max_connections=most, max_keepalive_connections=most),
-            transport=self._transport,
-        )
+        limits = httpx.Limits(max_connections=most, max_keepalive_connections=most)
+        transport = self._transport or OutgoingTransport(limits=limits)
+        self._client = httpx.Client(headers=headers, timeout=options.timeout_s, transport=transport)
         self._threads = ThreadPoolExecutor(most, thread_name_prefix="openai")
 
     def _read_texts(self, path: Path) -> list[str]:
@@ -249,7 +247,7 @@ class OpenAIRunner(Runner):
         sent = self._dialect.adapt(body)
         try:
             response = self.client.post(self.address.url(CHAT), json=sent, timeout=deadline_s - self._clock_s())
-        except (httpx.ConnectError, httpx.UnsupportedProtocol) as error:
+        except (httpx.ConnectError, httpx.ProxyError, httpx.UnsupportedProtocol) as error:
             return ParsedReply(failure=_line(error), blame="endpoint"), 0.0
         except httpx.HTTPError as error:
             return ParsedReply(failure=_line(error), unpriced=int(not isinstance(error, NEVER_SENT))), 0.0

@@ -9,7 +9,6 @@ import logging
 import socket
 from pathlib import Path
 
-import httpx
 import numpy as np
 
 from coe.errors import Unavailable
@@ -45,10 +44,6 @@ class ServerRunner(OpenAIRunner):
 
     def load(self) -> None:
         """Start the server, and return once it has generated a token. Raises `Unavailable` with its last lines."""
-        # A transport of its own also keeps the client away from the environment's proxies.
-        connections = self._options.max_concurrency
-        limits = httpx.Limits(max_connections=connections, max_keepalive_connections=connections)
-        self._transport = httpx.HTTPTransport(limits=limits, verify=False)
         super().load()
 
         placement = ServerPlacement(

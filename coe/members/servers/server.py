@@ -21,6 +21,7 @@ import httpx
 import psutil
 
 from coe.errors import Unavailable
+from coe.io.web.httpx_transport import OutgoingTransport
 from coe.members.servers.command import SERVERS_FOLDER, Command
 from coe.members.servers.gpus import VISIBLE_ENV, given_cards
 from coe.members.servers.ports import listed_ports
@@ -351,6 +352,6 @@ def token_counters(endpoint: Endpoint) -> list[str]:
 
 
 def _client(endpoint: Endpoint, timeout_s: float | None) -> httpx.Client:
-    """A client for plain HTTP on this machine: without a proxy, and without the time that certificates take to load."""
+    """Return a client with the key of a server on this machine."""
     headers = {"authorization": f"Bearer {endpoint.key}"}
-    return httpx.Client(headers=headers, timeout=timeout_s, trust_env=False, verify=False)
+    return httpx.Client(headers=headers, timeout=timeout_s, transport=OutgoingTransport())

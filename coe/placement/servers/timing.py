@@ -14,6 +14,8 @@ import orjson
 
 from coe.cost.tokens import TokenUsage
 from coe.errors import Unavailable
+from coe.io.web.httpx_transport import connection_options
+from coe.io.web.outgoing import connect_timeout_s
 from coe.types.servers import SpeedRun
 from coe.utils.event_loop import outside_event_loop
 
@@ -41,7 +43,8 @@ class ServerTimer:
     def __init__(self, url: str, model: str, key: str | None = None) -> None:
         self._url, self._headers = f"{url}/chat/completions", {"Authorization": f"Bearer {key}"} if key else {}
         self._fields: dict[str, Any] = {"model": model, "stream": True, "stream_options": {"include_usage": True}}
-        self._random, self._tls = random.Random(0), httpx.create_ssl_context()
+        self._random = random.Random(0)
+        self._connection = connection_options(url)
 
     def sweep(
         self, prompt_tokens: float, completion_tokens: float, within_s: float, tell: Callable[[SpeedRun], None]
@@ -70,7 +73,9 @@ class ServerTimer:
     def _client(self) -> httpx.AsyncClient:
         """A client with a new connection for each request: a server may close a kept one just as the next is sent."""
         headers = {**self._headers, "Connection": "close"}
-        return httpx.AsyncClient(headers=headers, timeout=TIMEOUT_S, trust_env=False, verify=self._tls)
+        timeout = httpx.Timeout(TIMEOUT_S, connect=connect_timeout_s(TIMEOUT_S))
+        transport = httpx.AsyncHTTPTransport(**self._connection)
+        return httpx.AsyncClient(headers=headers, timeout=timeout, transport=transport)
 
     async def _warm_up(self) -> int:
         """Ask for replies of full length where the server knows `ignore_eos`. Returns the tokens of a prompt without words."""

@@ -15,7 +15,7 @@ from cryptography import x509
 from cryptography.hazmat.primitives import hashes, serialization
 from cryptography.hazmat.primitives.asymmetric import ec
 
-from coe.io.web.http_client import ConnectionLost, HttpConnectionPool, TimedOut, proxy_of
+from coe.io.web.http_client import ConnectionLost, HttpConnectionPool, TimedOut
 
 
 @pytest.mark.parametrize("length", [(), ((b"content-length", b"200000"),)], ids=["chunked", "of a known length"])
@@ -100,8 +100,6 @@ def test_https_uses_the_configured_proxy(user: str, tmp_path: Path, monkeypatch:
         pool = HttpConnectionPool(f"https://{NAME}")
         text = await (await pool.request(b"GET", b"/v1/models", (), timeout_s=5)).read()
         await pool.close()
-        monkeypatch.setenv("NO_PROXY", NAME)
-        assert proxy_of(NAME) is None
         proxy.close()
         server.close()
         return text
@@ -123,15 +121,56 @@ def test_proxy_rejection_reports_its_reason(monkeypatch: pytest.MonkeyPatch) -> 
     async def ask() -> None:
         proxy = await asyncio.start_server(refuse, "127.0.0.1", 0)
         monkeypatch.setenv("HTTPS_PROXY", f"127.0.0.1:{proxy.sockets[0].getsockname()[1]}")  # as some write it
+        pool = HttpConnectionPool(f"https://{NAME}")
         try:
-            await HttpConnectionPool(f"https://{NAME}").request(b"GET", b"/", (), timeout_s=5)
+            await pool.request(b"GET", b"/", (), timeout_s=5)
         finally:
+            await pool.close()
             proxy.close()
 
     with pytest.raises(
         ConnectionLost, match=r"the proxy 127.0.0.1 rejected the connection: 407 Proxy Authentication Required"
     ):
         asyncio.run(ask())
+
+
+def read_stream(*, is_dropped):
+    """Return what a reader gets that is behind when its server closes the connection, or when the pool is closed."""
+
+    async def read():
+        sent = asyncio.Event()
+
+        async def answer(reader, writer):
+            await reader.readuntil(b"\r\n\r\n")
+            writer.write(b"HTTP/1.1 200 OK\r\ntransfer-encoding: chunked\r\n\r\n5\r\nusage\r\n")
+            await sent.wait()
+            if is_dropped:
+                await reader.read()
+            writer.close()
+
+        server = await asyncio.start_server(answer, "127.0.0.1", 0)
+        pool = HttpConnectionPool(f"http://127.0.0.1:{server.sockets[0].getsockname()[1]}")
+        response = await pool.request(b"GET", b"/", (), timeout_s=600)
+        sent.set()
+        if is_dropped:
+            await pool.close()
+        while response._response.content.exception() is None:
+            await asyncio.sleep(0.001)
+
+        chunk = await response.next_chunk()
+        with pytest.raises(ConnectionLost, match="the connection was closed"):
+            await response.next_chunk()
+
+        await pool.close()
+        server.close()
+        return chunk
+
+    return asyncio.run(asyncio.wait_for(read(), 30))
+
+
+@pytest.mark.parametrize("is_dropped", [False, True], ids=["closed by the server", "dropped"])
+def test_a_broken_stream_delivers_what_has_arrived_and_ends(is_dropped):
+    assert read_stream(is_dropped=is_dropped) == b"usage"
 
 
 def exchange(reply, *, closes=False, body=b"{}", times=1):
