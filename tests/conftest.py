@@ -30,7 +30,7 @@ GOLDEN = Path(__file__).parent / "golden"
 # `-n 2` keeps every core busy, and the arrays are small: more threads would only wait for each other. Read when numpy is loaded.
 os.environ.setdefault("OMP_NUM_THREADS", "1")
 
-# Mirrors of the hub advise a timeout of years, which overflows in httpcore2 2.19.
+# Tests and example scripts also call the Hub's libraries directly, without `coe.io.web.hub_files.limit_hub_timeout`.
 os.environ["HF_HUB_ETAG_TIMEOUT"] = str(min(int(os.environ.get("HF_HUB_ETAG_TIMEOUT", "10")), 600))
 
 # Prices that somebody has fetched on this machine belong to no test.

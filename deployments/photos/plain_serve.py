@@ -15,6 +15,7 @@ from PIL import Image, ImageOps
 from ray import serve
 from starlette.requests import Request
 
+from coe.io.web.hub_files import limit_hub_timeout
 from coe.serving.cluster.connection import start_here
 
 MAX_BATCH_SIZE = 8
@@ -28,6 +29,7 @@ class Classifier:
         import transformers
 
         torch.set_num_threads(1)
+        limit_hub_timeout()
         self._pipeline: Any = transformers.pipeline("image-classification", model, revision=revision, device="cpu")
         self._pipeline.model.requires_grad_(requires_grad=False)
 

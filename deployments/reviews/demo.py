@@ -30,6 +30,7 @@ from coe.cli.console import quiet_solver
 from coe.deploy.up.load_test import drive
 from coe.errors import CoeError, Unavailable
 from coe.io.data.dataset import DataSet
+from coe.io.web.hub_files import limit_hub_timeout
 from coe.project.keys.cascade_key import cascade_entries
 from deployments.measuring import CpuMeter, log, log_step, serving_processes, title
 
@@ -108,6 +109,7 @@ def measure_pipeline(project: coe.Project, texts: Sequence[str]) -> Measurement:
     torch.set_num_threads(1)
     model = project.pool.member("large")
     name = model.model or str(HERE / str(model.weights))
+    limit_hub_timeout()
     classify = transformers.pipeline("text-classification", name, revision=model.options.get("revision"), device="cpu")
     classify(texts[0])
 

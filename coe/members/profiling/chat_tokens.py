@@ -10,6 +10,7 @@ from typing import Any
 
 import numpy as np
 
+from coe.io.web.hub_files import limit_hub_timeout
 from coe.types import FloatArray
 
 BYTES_PER_TOKEN = 4
@@ -71,6 +72,7 @@ def _counted(
 ) -> ChatTokens:
     from transformers import AutoTokenizer
 
+    limit_hub_timeout()
     tokenizer: Any = AutoTokenizer.from_pretrained(model, revision=revision, trust_remote_code=False)
 
     def encode(text: str) -> list[int]:
