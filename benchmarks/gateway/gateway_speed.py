@@ -116,14 +116,20 @@ def speed(args: argparse.Namespace) -> list[Row]:
     return rows
 
 
-def _started(stack: ExitStack, folder: Path, litellm: Path | None, portkey: Path | None) -> tuple[Target, list[Target]]:
-    """The provider, and what stands before it."""
+def start_provider(stack: ExitStack) -> Target:
+    """Start the provider that answers immediately."""
     port = free_port()
     process = stack.enter_context(
         running([sys.executable, "-m", "benchmarks.gateway.replay_provider", str(port)], port)
     )
-    provider = Target("the provider itself", port, process, "x", ASK)
-    at = f"http://127.0.0.1:{port}/v1"
+    return Target("the provider itself", port, process, "x", ASK)
+
+
+def start_gateway(
+    stack: ExitStack, folder: Path, provider: Target, environment: Mapping[str, str] | None = None
+) -> tuple[int, subprocess.Popen[bytes]]:
+    """Start a gateway with one route to the provider, and return its port and its process."""
+    at = f"http://127.0.0.1:{provider.port}/v1"
     price = {"usd_per_million_prompt_tokens": 0.15, "usd_per_million_completion_tokens": 0.6}
     names = {"one": price, "other": price, "dear": {key: 20 * usd for key, usd in price.items()}}
     config = {
@@ -138,7 +144,15 @@ def _started(stack: ExitStack, folder: Path, litellm: Path | None, portkey: Path
         "import json, sys; from coe.gateway.config import read_config; from coe.gateway.process import serve;"
         "serve(lambda: read_config(json.load(open(sys.argv[1]))), '127.0.0.1', int(sys.argv[2]))"
     )
-    process = stack.enter_context(running([sys.executable, "-c", code, str(folder / "gateway.json"), str(port)], port))
+    command = [sys.executable, "-c", code, str(folder / "gateway.json"), str(port)]
+    return port, stack.enter_context(running(command, port, environment))
+
+
+def _started(stack: ExitStack, folder: Path, litellm: Path | None, portkey: Path | None) -> tuple[Target, list[Target]]:
+    """The provider, and what stands before it."""
+    provider = start_provider(stack)
+    at = f"http://127.0.0.1:{provider.port}/v1"
+    port, process = start_gateway(stack, folder, provider)
     ensemble = Target("coe, two models that agree", port, process, "x", ASK)
     targets = [Target("coe, forwarded", port, process, "x", PROSE), ensemble]
     _prove(ensemble)
