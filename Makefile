@@ -70,12 +70,13 @@ bench-data: setup
 bench-digits: .venv/demo
 	@$(BIN)/python -m benchmarks.run --only digits
 
-# Time six networks and a served ensemble on this machine's GPU. Takes BASELINE=checkout and ENGINE=name.
+# Time six networks, fused voters and a served ensemble on this machine's GPU. Takes BASELINE=checkout and ENGINE=name.
 bench-gpu: BANKING77 = $(or $(DATA),.cache/data)/text_banking77
 bench-gpu:
 	@nvidia-smi -L 2> /dev/null | grep -q ^GPU || { echo "make bench-gpu needs an NVIDIA GPU, but nvidia-smi lists none"; exit 1; }
 	$(MAKE) .venv-gpu/timm bench-data ONLY=text_banking77
 	.venv-gpu/bin/python -m benchmarks.gpu.network_speed "$(BANKING77)" $(if $(ENGINE),--engine $(ENGINE)) $(if $(BASELINE),--baseline "$(BASELINE)")
+	.venv-gpu/bin/python -m benchmarks.gpu.fused_voters "$(BANKING77)" $(if $(ENGINE),--engine $(ENGINE))
 	.venv-gpu/bin/python -m benchmarks.gpu.served_ensemble "$(BANKING77)" $(if $(ENGINE),--engine $(ENGINE))
 
 # Delete the environments and all results.

@@ -1,6 +1,6 @@
 # The tests beyond `make test`, and their environments. CONTRIBUTING.md explains the tiers.
 
-.PHONY: test-slow test-deferred test-long test-smoke test-all test-journeys test-upgrade test-faults test-life test-mutants test-gpu test-kubernetes test-focus test-timm test-rays test-fresh test-newest newest coverage
+.PHONY: test-slow test-deferred test-long test-smoke test-all test-journeys test-upgrade test-faults test-life test-mutants test-gpu test-kubernetes test-focus test-timm test-rays test-lowest test-fresh test-newest newest coverage
 
 # QUICK=1 leaves out the tests of tests/deferred.txt.
 test-slow: setup test-smoke test-timm
@@ -95,13 +95,12 @@ test-timm: setup .venv/timm
 	PYTHONPATH=.venv/timm $(BIN)/pytest tests/members/timm_models.py
 
 # The main job on each supported minor version of Ray, and on the newest without private APIs. QUICK=1 runs only one
-# journey, on the oldest and the newest. `make test-ray-2.58.2` tests one version.
-RAYS := 2.55.1 2.56.1 2.57.1 2.58.2 2.59.2 2.60.1 2.61.0
-OLDEST_RAY := $(firstword $(RAYS))
+# journey, on the newest. `make test-ray-2.58.2` tests one version.
+RAYS := 2.57.1 2.58.2 2.59.2 2.60.1 2.61.0
 NEWEST_RAY := $(lastword $(RAYS))
 ON_RAY = PYTHONPATH="$(CURDIR)/.venv/ray-$*" EXPECTED_RAY=$* $(BIN)/pytest $(TIMES) $(if $(QUICK),-m 'not long') tests/serving/on_any_ray.py
 
-test-rays: $(addprefix test-ray-,$(if $(QUICK),$(OLDEST_RAY) $(NEWEST_RAY),$(RAYS))) $(if $(QUICK),,test-public-$(NEWEST_RAY))
+test-rays: $(if $(QUICK),test-ray-$(NEWEST_RAY),$(addprefix test-ray-,$(RAYS)) test-public-$(NEWEST_RAY))
 
 test-ray-%: setup .venv/ray-%/installed
 	$(ON_RAY) $(if $(filter $(NEWEST_RAY),$*),tests/utils/test_private_api.py)
@@ -109,10 +108,24 @@ test-ray-%: setup .venv/ray-%/installed
 test-public-%: setup .venv/ray-%/installed
 	COE_PRIVATE_APIS=0 $(ON_RAY)
 
-# A folder that shadows the Ray of `.venv`. Ray Serve 2.55 fails with protobuf 7.
+# A folder that shadows the Ray of `.venv`.
 .PRECIOUS: .venv/ray-%/installed
 .venv/ray-%/installed: | setup
-	@$(INSTALL) --python $(BIN)/python --no-deps --target $(@D) ray==$* $(if $(filter 2.55.%,$*),protobuf==6.33.6)
+	@$(INSTALL) --python $(BIN)/python --no-deps --target $(@D) ray==$*
+	@touch $@
+
+# The same journey, the HTTP client and the commands' help, with the lowest versions that pyproject.toml allows.
+# Numba would replace the files that another version of it has compiled, so it gets a folder of its own.
+LOWEST_TESTS = tests/serving/on_any_ray.py tests/io/web/test_http_client.py \
+	tests/cli/test_cli.py::test_every_verb_shows_an_example tests/cli/test_first_screen.py::test_help_shows_no_python_types
+
+test-lowest: .venv/lowest/installed
+	NUMBA_CACHE_DIR="$(CURDIR)/.venv/lowest/numba" .venv/lowest/bin/pytest $(TIMES) -m 'not long' $(LOWEST_TESTS)
+
+.venv/lowest/installed: pyproject.toml .ci/tests.mk | setup
+	@rm -rf $(@D) && $(PYTHON) -m venv --without-pip $(@D)
+	@$(INSTALL) --python $(@D)/bin/python --resolution lowest-direct -e . \
+	$(foreach package,pytest pytest-xdist hypothesis cryptography,$(call pin,$(package)))
 	@touch $@
 
 # An installation without our pins, made anew each time, must plan the same price and print no warning.

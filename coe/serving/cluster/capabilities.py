@@ -73,10 +73,6 @@ def has_tokens_by_default(ray_version: str) -> bool:
     return _minor(ray_version) >= (2, 61)
 
 
-def require_working_serve() -> None:
-    """Raise `Unavailable` if the installed Ray Serve cannot deploy anything."""
-
-
 def _minor(version: str) -> tuple[int, ...]:
     return tuple(map(int, re.findall(r"\d+", version)[:2]))
 
