@@ -14,7 +14,9 @@ from coe.cost.money import monthly
 from coe.cost.node_room import model_vcpus
 from coe.cost.paid_capacity import idle_nodes
 from coe.errors import Infeasible
+from coe.placement.joint import layouts
 from coe.placement.joint.planner import Tenant, plan_fleet
+from coe.placement.queueing import Estimate
 from coe.placement.request import SPLIT, PlanRequest, single_model_cascade
 from coe.placement.schedule import schedule
 from coe.placement.simulator.shared_gpus import SharedGpu, TimeSlice
@@ -108,6 +110,16 @@ def test_a_tight_slo_holds_beside_neighbors_in_overload_although_one_gpu_could_c
     assert p99_beside_overload_s(20 / placement.replicas, placement.batch_size, neighbors) <= slo_s
     assert p99_beside_overload_s(20, placement.batch_size, neighbors=4) > slo_s
     assert fleet.node_counts == {"g4dn.xlarge": 2}
+
+
+def test_a_layout_that_the_estimate_overrates_fails_its_simulation_and_is_replaced(monkeypatch):
+    tenants = (tenant("tight", latency_s=0.025), *(tenant(f"p{n}") for n in range(4)))
+    estimate = layouts.estimate_latency
+    monkeypatch.setattr(layouts, "estimate_latency", lambda *args: Estimate(estimate(*args).latency_s / 3, 1))
+
+    (placement,) = planned(*tenants).tenants["tight"].plan.placements
+
+    assert placement.share >= 0.25
 
 
 def test_a_cascade_is_chosen_only_if_it_saves_a_node():

@@ -49,7 +49,7 @@ class Part:
     replicas: Mapping[int, int] = field(default_factory=dict)
 
 
-@dataclass(eq=False)
+@dataclass(frozen=True, eq=False)
 class Layout:
     """A cascade of one project, for which the program picks one part from each list.
 

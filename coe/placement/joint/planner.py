@@ -125,32 +125,25 @@ def _place(tenants: Sequence[Tenant], offers: Sequence[Offer]) -> _Placed | None
     requests = [_slot_request(tenant, shared) for tenant in tenants]
     judges = [Judge(request) for request in requests]
     weights, loads = load_levels(requests)
-    layouts = [_layouts(*arguments) for arguments in zip(tenants, requests, loads, strict=True)]
+    options = [
+        Options(tenant.request.workload, _layouts(tenant, request, load), is_fixed=tenant.fixed is not None)
+        for tenant, request, load in zip(tenants, requests, loads, strict=True)
+    ]
 
     chosen = None
-    while True:
-        options = [
-            Options(
-                tenant.request.workload, [each for each in own if each.failures < _MAX_FAILURES], bool(tenant.fixed)
-            )
-            for tenant, own in zip(tenants, layouts, strict=True)
-        ]
-        chosen = choose(options, rentable, weights, chosen)
-        if chosen is None:
-            return None
-
-        head, choices, _ = chosen
+    while chosen := choose(options, rentable, weights, chosen):
         plans = []
-        for tenant, request, judge, choice in zip(tenants, requests, judges, choices, strict=True):
-            plan = tenant.fixed or simulated_plan(choice, head, request, tenant.alone, judge)
+        for number, (tenant, choice) in enumerate(zip(tenants, chosen.choices, strict=True)):
+            plan = tenant.fixed or simulated_plan(choice, chosen.head, requests[number], tenant.alone, judges[number])
             if plan is None:
-                _record_failure(choice)
+                options[number] = _after_failure(options[number], choice)
             else:
                 plans.append(plan)
 
         if len(plans) == len(tenants):
             rental = shared_rental(plans, [tenant.request for tenant in tenants], offers)
-            return None if rental.exceeds_quota else _Placed(plans, head.offer.node_type, rental)
+            return None if rental.exceeds_quota else _Placed(plans, chosen.head.offer.node_type, rental)
+    return None
 
 
 def _slot_request(tenant: Tenant, offers: tuple[Offer, ...]) -> PlanRequest:
@@ -178,14 +171,15 @@ def _layouts(tenant: Tenant, request: PlanRequest, rate_per_s: FloatArray) -> li
     return layouts
 
 
-def _record_failure(choice: Choice) -> None:
-    layout = choice.layout
+def _after_failure(options: Options, choice: Choice) -> Options:
+    """Return the options in which a failed layout must be faster. One that cannot be, such as a plan, is dropped."""
+    failed = choice.layout
+    layouts = [layout for layout in options.layouts if layout is not failed]
+
     latency_s = sum(part.latency_s for part in choice.parts)
-    if latency_s:
-        layout.max_latency_s = _SPEEDUP * latency_s
-        layout.failures += 1
-    else:  # a finished plan cannot be made faster
-        layout.failures = _MAX_FAILURES
+    if latency_s and failed.failures + 1 < _MAX_FAILURES:
+        layouts.append(replace(failed, max_latency_s=_SPEEDUP * latency_s, failures=failed.failures + 1))
+    return replace(options, layouts=layouts)
 
 
 # --- The sources of the saving ---
