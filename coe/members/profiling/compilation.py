@@ -7,11 +7,12 @@ from statistics import geometric_mean
 
 import numpy as np
 
-from coe.members.checks.self_check import tolerance
+from coe.members.checks.self_check import BFLOAT16_TOLERANCE, FLOAT32_TOLERANCE, LOW_PRECISION_TOLERANCE
 from coe.types import BatchTiming, Member, Probabilities
 
 MIN_SPEEDUP = 1.1
 """A smaller gain may be noise, and is not worth the slower start of every replica."""
+_TOLERANCES = {"float32": FLOAT32_TOLERANCE, "float16": LOW_PRECISION_TOLERANCE, "bfloat16": BFLOAT16_TOLERANCE}
 
 
 def is_faster(compiled: Sequence[BatchTiming], eager: Sequence[BatchTiming]) -> bool:
@@ -23,7 +24,7 @@ def is_faster(compiled: Sequence[BatchTiming], eager: Sequence[BatchTiming]) -> 
 
 def has_equal_outputs(member: Member, compiled: Probabilities, eager: Probabilities) -> bool:
     """Return whether the probabilities for the same rows differ only by the rounding of the model's precision."""
-    within = tolerance(member, on_gpu=member.gpu_precision is not None)
+    within = _TOLERANCES[member.gpu_precision or member.computes_in]
     return bool(np.allclose(compiled, eager, rtol=0, atol=within, equal_nan=True))
 
 
