@@ -13,6 +13,7 @@ from __future__ import annotations
 
 import argparse
 import json
+import shutil
 import tempfile
 import time
 from collections.abc import Callable
@@ -29,6 +30,7 @@ import coe
 from benchmarks.figures import publish
 from benchmarks.service.ledger_records import START_S, records
 from benchmarks.service.serving import plan_of
+from coe.deploy.retraining.labeled_report import with_labels
 from coe.deploy.services.on_cluster import remember
 from coe.deploy.services.statement import statement
 from coe.ledger import Ledger, LedgerLimits, LedgerReader
@@ -46,6 +48,7 @@ from coe.types.sums import HOUR_S
 RATE_PER_S = 100_000
 FLUSHED = 4000
 """Records of a busy router in the half second between two writes."""
+LABELS = 1000
 PLAN = plan_of(4)
 
 
@@ -75,11 +78,30 @@ def bill_of_sums(folder: Path) -> None:
     summarised(PLAN, LedgerTotals.of_sums(PLAN, LedgerReader(folder).sums()))
 
 
-def write_month(folder: Path, routers: int, hours: int) -> int:
-    """A project whose routers have left their sums; the number of queries."""
+def report_with_labels(folder: Path, ledger: Path) -> float:
+    """Return the seconds of `coe report --labels` on a copy of a ledger."""
+    project = new_project(folder)
+    shutil.copytree(ledger, folder / ".coe/ledger")
+    labels = folder / "labels.csv"
+    labels.write_text("id,label\n" + "".join(f"i{item},{PLAN.pool.classes[0]}\n" for item in range(LABELS)))
+
+    start_s = time.process_time()
+    with_labels(project, project.report(), labels)
+    return time.process_time() - start_s
+
+
+def new_project(folder: Path) -> coe.Project:
+    """Create a project that has served the plan."""
     folder.mkdir()
     (folder / "coe.yaml").write_text("models: {last: last.onnx}\n")
-    remember(coe.open(folder).cache, PLAN)
+    project = coe.open(folder)
+    remember(project.cache, PLAN)
+    return project
+
+
+def write_month(folder: Path, routers: int, hours: int) -> int:
+    """A project whose routers have left their sums; the number of queries."""
+    new_project(folder)
     (folder / ".coe/ledger").mkdir()
     slow = [
         Answer("", START_S, START_S + took_s, 0, 0, 1.0, False) for took_s in np.geomspace(0.001, 10, 1000).tolist()
@@ -150,6 +172,7 @@ def main() -> None:
             row("copy as Parquet", count, partial(archive, full, str(store)), store, "*.parquet"),
             row("bill from lines", count, partial(bill_of_lines, full), full),
             row("bill from sums", count, partial(bill_of_sums, full), full, "*.sums"),
+            row("report with labels", count, partial(report_with_labels, Path(name, "labeled"), full), full),
             row(f"bill of {hours} h at {RATE_PER_S:,}/s", queries, partial(month_report, month, queries), month),
             row("the same as FOCUS", queries, partial(month_as_focus, month), month),
         ]
