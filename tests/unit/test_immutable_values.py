@@ -24,6 +24,7 @@ MUTABLE = {
     "coe.placement.solver.packing": {"PackedNode"},
     "coe.ledger.report.findings.late_labels": {"_AnswerCounts", "_AuditCounts"},
     "coe.ledger.report.pricing.reconciliation": {"Entry"},
+    "coe.ledger.report.views.fleet_plot": {"_Bar"},
     "coe.project.reading": {"Reader"},
     "coe.project.stages.log_cells": {"LogCells"},
     "coe.project.stages.logged_reference": {"LoggedReference"},
