@@ -2,6 +2,7 @@
 
 import hashlib
 import json
+import sys
 from pathlib import Path
 
 import pytest
@@ -38,7 +39,8 @@ def deployed(folder, files, member):
     ],
     ids=["data", "underscore", "any-name", "export", "adapter", "settings", "named-like-a-package"],
 )
-def test_the_fingerprint_is_the_same_on_the_node(tmp_path, entry, files):
+def test_the_fingerprint_is_the_same_on_the_node(tmp_path, monkeypatch, entry, files):
+    monkeypatch.setattr(sys, "path", list(sys.path))  # or the subprocesses of later tests would import this yaml.py
     member = Member(name="m", **entry)
     folder = tmp_path / "shop"
 
