@@ -65,6 +65,7 @@ FOLDERS: Mapping[str, tuple[str, ...]] = {
     "roofline": ("throughput_timm", "throughput_mlperf"),
     "score_certificate": ("vision_imagenet",),
     "self_correction": ("text_teachers",),
+    "shared_fleets": ("trace_days",),
     "students": ("text_banking77", "text_teachers", "tabular_letter", "tables"),
     "text_costs": ("text_teachers", "text_headlines"),
 }
@@ -92,6 +93,7 @@ PACKAGES: Mapping[str, tuple[str, ...]] = {
     "rare_classes": ("transformers",),
     "replay": ("onnxruntime", "tokenizers"),
     "self_correction": ("transformers",),
+    "shared_fleets": ("trace_days",),
     "served_ensemble": ("transformers",),
     "several_labels": ("sentence_transformers",),
     "students": ("lightgbm",),
