@@ -10,6 +10,7 @@ from scipy.special import bdtr
 from coe.cost.node_room import ROUTER_GIB
 from coe.ledger.report.sums.audits import audited, audited_by_hour
 from coe.ledger.summing import Tally
+from coe.types.causes import QUEUE_FULL
 from coe.types.records import Answer
 from tests.faults.histories.clients import REPEATED_ID, Reply
 from tests.faults.histories.draws import FIRST_OF_THREE, LAST, LOOSE, STRICT
@@ -180,6 +181,14 @@ def other_clients_are_answered(history: History) -> Iterator[str]:
     if setting.victim == LAST and (setting.replicas <= 2 or setting.fault in ("hang", "crash")):
         excused.update(serial for loss in history.losses for serial in loss.serials)
 
+    # Uploads can overload the audits. `tighten` then escalates every answer, for which the last tier may have no room.
+    if setting.tighten and setting.has_uploads:
+        excused.update(reply.row.serial for reply in history.replies if _is_degraded_by_full_queue(reply))
+
     lost = [reply for reply in history.replies if not reply.answer or reply.answer.status != "ok"]
     if innocent := [reply for reply in lost if reply.row.serial not in excused]:
         yield f"{len(innocent)} of {len(history.replies)} queries were lost, first {innocent[0]}; {history.losses}"
+
+
+def _is_degraded_by_full_queue(reply: Reply) -> bool:
+    return reply.answer is not None and reply.answer.degraded and reply.answer.cause.startswith(QUEUE_FULL)
