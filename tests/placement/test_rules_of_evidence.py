@@ -304,7 +304,8 @@ def reported_and_checked(planned, request):
     curve = next(curve for curve in plan.batch_curves if curve.is_baseline)
     hour = timed_hour(plan, curve.batch_sizes[-1], curve.busy_s[-1] / 2)
     hour.totals.answered[0] = round(LOAD_PER_S * HOUR_S)
-    usage = replace(gather(plan, [NodeSpan("g4dn.xlarge", 1, 0.5, 0.0, HOUR_S)]).usage(), totals=hour.totals)
+    unshared = NodeSpan("g4dn.xlarge", 1, plan.offer("g4dn.xlarge").usd_per_hour, 0.0, HOUR_S)
+    usage = replace(gather(plan, [unshared]).usage(), totals=hour.totals)
 
     comparison = compare(plan, usage, 1.0, solver=partial(solve_baseline, inputs, plan))
     assert "fleet is estimated" not in comparison.month.basis

@@ -103,7 +103,7 @@ def test_every_view_scales_the_baseline_like_the_application(
     assert report.baseline.saved_usd == saved_usd
     assert dashboard.baseline.saved_usd == saved_usd
     assert sum(charge.saved_usd or 0.0 for charge in charges.charges) == saved_usd
-    for notes in (str(check).split(), report.notes, dashboard.notes, charges.notes):
+    for notes in (str(check).split(), report.notes, dashboard.baseline_notes, charges.notes):
         assert note in " ".join(notes)
 
 
