@@ -85,7 +85,7 @@ def _cpu_rows(network: Network, folder: Path, samples: dict[str, Any]) -> Iterat
     # No key names the packed engine on a CPU, where it only takes part in the choice of the fastest.
     runners = {"torch": load("torch"), "packed": load("torch"), "fastest": load(None)}
     task = runners["packed"].inner._task
-    task.engine = task._packed_engine(task._loaded_network)
+    task.engine = task._packed_engine()
 
     for inputs, sizes in CPU_SIZES.items():
         for size in sizes:
