@@ -93,7 +93,6 @@ PACKAGES: Mapping[str, tuple[str, ...]] = {
     "rare_classes": ("transformers",),
     "replay": ("onnxruntime", "tokenizers"),
     "self_correction": ("transformers",),
-    "shared_fleets": ("trace_days",),
     "served_ensemble": ("transformers",),
     "several_labels": ("sentence_transformers",),
     "students": ("lightgbm",),
