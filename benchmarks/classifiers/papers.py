@@ -12,12 +12,16 @@ freeze    Freeze Inference on a ResNet for CIFAR-10. The folder holds images_cif
 from __future__ import annotations
 
 import argparse
+import io
 import runpy
 from collections.abc import Iterator
+from itertools import pairwise
 from pathlib import Path
 
+import numpy as np
+from PIL import Image
+
 from benchmarks.classifiers.cascades import front_path, loaded, searched
-from benchmarks.classifiers.students import cifar_images
 from benchmarks.figures import publish
 from coe.cascade.evaluate import route
 from coe.methods import idk_cascades, model_cascades
@@ -56,6 +60,18 @@ def measure_cascades(folder: Path) -> Iterator[dict[str, object]]:
             "operations": mean_gmacs / gmacs[REFERENCE],
             "accuracy_pt": gain_pt(cascade, held_out),
         }
+
+
+def cifar_images(path: Path) -> tuple[np.ndarray, np.ndarray]:
+    """Read CIFAR-10 images as a standardized array of shape (n, 3, 32, 32), and their labels."""
+    stored = np.load(path)
+    jpeg = stored["jpeg"]
+    decoded = [np.asarray(Image.open(io.BytesIO(jpeg[start:end]))) for start, end in pairwise(stored["offset"])]
+
+    mean = np.array([0.4914, 0.4822, 0.4465], dtype=np.float32)
+    deviation = np.array([0.2470, 0.2435, 0.2616], dtype=np.float32)
+    pixels = (np.stack(decoded).astype(np.float32) / 255 - mean) / deviation
+    return pixels.transpose(0, 3, 1, 2), stored["label"].astype(np.int64)
 
 
 def measure_freeze(folder: Path) -> Iterator[dict[str, object]]:

@@ -62,7 +62,7 @@ def main() -> int:
 
 
 def write_sample(texts: Sequence[str]) -> None:
-    """Write the project's data file, with the sentences that `benchmarks.classifiers.large_models` also draws."""
+    """Write the project's data file, with a fixed random sample of the sentences."""
     rows = np.random.RandomState(1).permutation(len(texts))[:PROJECT_SENTENCES]
     with (HERE / "sentences.csv").open("w", encoding="utf-8", newline="") as file:
         writer = csv.writer(file)

@@ -146,7 +146,7 @@ def test_listing_downloads_nothing(sample, mirror, capsys):
     ("name", "folders"),
     [
         ("cascades", ["vision_imagenet"]),
-        ("autoscaling", ["vision_imagenet", "prices_cloud", "throughput_mlperf", "trace_days"]),
+        ("heterogeneous", ["vision_imagenet", "prices_cloud", "throughput_mlperf"]),
         ("routing", ["llm_tools_bfcl"]),
         ("text_banking77", ["text_banking77"]),
         ("digits", []),
