@@ -11,7 +11,7 @@ from coe.cost.node_room import ROUTER_GIB
 from coe.ledger.report.sums.audits import audited, audited_by_hour
 from coe.ledger.summing import Tally
 from coe.types.causes import QUEUE_FULL
-from coe.types.records import Answer
+from coe.types.records import Answer, Audit
 from tests.faults.histories.clients import REPEATED_ID, Reply
 from tests.faults.histories.draws import FIRST_OF_THREE, LAST, LOOSE, STRICT
 from tests.faults.histories.inputs import BAD_SERIAL
@@ -29,6 +29,7 @@ def broken_promises(history: History) -> list[str]:
         answers_are_right,
         each_reply_has_one_entry,
         credit_covers_early_answers,
+        audits_sample_served_answers,
         audits_bound_the_true_share,
         live_share_holds,
         verdict_follows_the_evidence,
@@ -85,6 +86,26 @@ def credit_covers_early_answers(history: History) -> Iterator[str]:
         early[reply.router] += answer.borderline == "answered"
         if early[reply.router] > (history.setting.credit or 0.0) * borderline[reply.router] + 1e-6:
             yield f"{early[reply.router]} of {borderline[reply.router]} borderline answers were early"
+
+
+def audits_sample_served_answers(history: History) -> Iterator[str]:
+    """Each audit is of an early answer that a client got. Short histories bound the share too loosely to show this."""
+    if history.setting.live_share is not None:
+        return
+
+    served = Counter(
+        (reply.router, reply.query_id, answer.tier, answer.answer)
+        for reply, answer in _regular(history)
+        if not reply.is_test
+    )
+    sampled = Counter(
+        (number, record.query_id, record.tier, record.answer)
+        for number, ledger in enumerate(history.ledgers)
+        for record in ledger
+        if isinstance(record, Audit) and not record.outcome.startswith("withheld")
+    )
+    if unserved := sampled - served:
+        yield f"{unserved.total()} of {sampled.total()} audits are of answers that no client got: {list(unserved)[:3]}"
 
 
 def audits_bound_the_true_share(history: History) -> Iterator[str]:
