@@ -1,34 +1,26 @@
-"""Run a demo, and renew the excerpts and the picture that show it.
+"""Run `make demo`, and write its output into its folder's README.
 
     python -m docs.front_page
-    python -m docs.front_page picture
 
-The first command writes the output of `make demo` into its folder's README. With Chromium installed, it also takes the
-screenshot service-page.png. It starts Ray, so run it on an idle machine. The second draws cascade.svg, the plan of the
-README's example.
+With Chromium installed, this also takes the screenshot service-page.png. It starts Ray, so run it on an idle machine.
 """
 
 from __future__ import annotations
 
-import argparse
 import re
-import shlex
 import shutil
 import subprocess
 import sys
-import tempfile
 import time
 from pathlib import Path
 
-from benchmarks.diagram.picture import draw
-from docs.examples import DOCS, run_command, update_output
+from docs.examples import DOCS, update_output
 
 ROOT = DOCS.parent
 README = ROOT / "README.md"
 DIGITS = ROOT / "deployments" / "digits"
 DIGITS_README = DIGITS / "README.md"
 SCREENSHOT = DOCS / "service-page.png"
-PICTURE = DOCS / "cascade.svg"
 
 DEMO_COMMAND = "make demo"
 WINDOW = "1085,750"
@@ -85,25 +77,5 @@ def renew_digits() -> None:
         print(f"{SCREENSHOT.name} is unchanged, because chromium is not installed")
 
 
-def renew_picture() -> None:
-    """Draw the plan of the README's example."""
-    with tempfile.TemporaryDirectory() as folder:
-        project = Path(folder) / "try-it"
-        run_command(f"coe init --ensemble {shlex.quote(str(project))}")
-        draw(project, PICTURE)
-
-
-def main() -> None:
-    """Renew what shows one of the demos."""
-    parser = argparse.ArgumentParser(description=__doc__, formatter_class=argparse.RawDescriptionHelpFormatter)
-    parser.add_argument("demo", nargs="?", choices=["digits", "picture"], default="digits")
-    args = parser.parse_args()
-
-    if args.demo == "digits":
-        renew_digits()
-    else:
-        renew_picture()
-
-
 if __name__ == "__main__":
-    main()
+    renew_digits()

@@ -8,7 +8,7 @@ from pathlib import Path
 
 import pytest
 
-from docs.front_page import PICTURE, shown_outputs
+from docs.front_page import shown_outputs
 
 ROOT = Path(__file__).parents[1]
 README = (ROOT / "README.md").read_text(encoding="utf-8")
@@ -32,10 +32,6 @@ def benchmark_sections() -> dict[str, str]:
 def linked_section(row: str) -> str:
     (anchor,) = re.findall(r"docs/about/benchmarks\.md#([\w-]+)", row)
     return benchmark_sections()[anchor]
-
-
-def amounts(text: str) -> set[str]:
-    return set(re.findall(r"\$\d[\d,.]*\d", text))
 
 
 each_row = pytest.mark.parametrize("row", result_rows(), ids=lambda row: row.partition("]")[0].partition("[")[2])
@@ -62,15 +58,12 @@ def test_the_results_include_a_measurement_and_a_workload_without_a_saving() -> 
     assert any("| Measured" in row for row in result_rows())
 
 
-@pytest.mark.parametrize(
-    ("plan_page", "bill_page"), [("README", "README"), ("docs/manual/placement", "docs/manual/bill")]
-)
-def test_the_shown_bill_confirms_the_shown_plan(plan_page: str, bill_page: str) -> None:
+def test_the_manuals_bill_confirms_its_plan() -> None:
     def saving(page: str, command: str) -> str:
         output = " ".join(shown_outputs(ROOT / f"{page}.md")[command].split())
         return re.match(r"(?:About )?(\$\S+ a month saved \(\d+%\): \$\S+ instead of \$\S+)", output)[1]
 
-    assert saving(bill_page, "coe report --bench") == saving(plan_page, "coe check")
+    assert saving("docs/manual/bill", "coe report --bench") == saving("docs/manual/placement", "coe check")
 
 
 def test_the_examples_keys_are_those_of_the_manuals_project() -> None:
@@ -86,18 +79,3 @@ def test_the_zero_shot_page_shows_the_commands_that_its_demo_runs() -> None:
     commands = [demo[name] for name in ("CHECK", "SERVE", "REQUEST", "BENCH", "REPORT")]
 
     assert list(shown_outputs(folder / "README.md")) == commands
-
-
-def test_the_picture_and_its_description_have_the_examples_figures() -> None:
-    picture = PICTURE.read_text(encoding="utf-8")
-    (description,) = re.findall(r"!\[(.*)\]\(docs/cascade\.svg\)", README)
-    check = shown_outputs(ROOT / "README.md")["coe check"]
-
-    headline = re.findall(r"<title>(.*)</title>", picture)[0]
-    (answered,) = re.findall(r">(\d+%) answered<", picture)
-    (escalated,) = re.findall(r">(\d+%) escalate<", picture)
-
-    assert check.startswith(headline), "run: python -m docs.front_page picture"
-    assert f"{escalated} of the queries reach" in check
-    assert f"answer {answered} of the queries" in description
-    assert amounts(description) <= amounts(check)

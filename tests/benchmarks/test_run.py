@@ -14,7 +14,7 @@ from benchmarks.run import FOLDERS, PAGE, ROOT, Command, commands, main
 
 QUOTED = run.read_commands()
 MODULES = sorted({command.module for command in QUOTED})
-TOOLS = {"run", "build", "picture", "open_streams", "replay_provider"}
+TOOLS = {"run", "build", "open_streams", "replay_provider"}
 """Programs in benchmarks/ that measure nothing themselves."""
 WRITE_USAGES = """
 import contextlib, runpy, sys

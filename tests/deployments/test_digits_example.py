@@ -11,7 +11,6 @@ from pathlib import Path
 import pytest
 
 import coe
-from benchmarks.diagram.overview import overview
 from coe.deploy.services.rollout import _lacks
 from coe.deploy.up.up import _planned_nodes
 from coe.ledger.report.views.summary_text import summary_lines
@@ -70,14 +69,6 @@ def test_the_readme_shows_the_output_of_the_demo(demo: subprocess.CompletedProce
 
     assert is_current(shown, demo.stdout, varies=True), RENEW
     assert amounts(shown) <= amounts(demo.stdout), RENEW
-
-
-def test_a_plans_picture_has_the_billed_dollars(demo: subprocess.CompletedProcess[str], project: coe.Project) -> None:
-    plan = project.plan()
-    shown = amounts(overview(plan, coe.monthly(plan)))
-
-    assert len(shown) > len(plan.nodes)
-    assert shown <= amounts(demo.stdout)
 
 
 def test_the_demo_shows_the_summary_of_coe_check(demo: subprocess.CompletedProcess[str], project: coe.Project) -> None:

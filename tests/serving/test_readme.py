@@ -76,7 +76,7 @@ def test_a_newcomer_goes_from_an_empty_folder_to_a_bill(tmp_path: Path, pytestco
     bill = " ".join(reader.printed[report].split())
     assert re.search(r"accuracy [\d.]+%; latency p50", reader.printed[bench])
     assert re.search(SAVING, shown["coe check"])[0] in bill
-    assert re.search(r"cost +(\$[\d,]+ a month)", shown["coe check"])[1] in bill
+    assert re.search(r"cost +(\$[\d,]+ a month)", reader.printed["coe check"])[1] in bill
     assert LOCAL_RUN in bill
 
 

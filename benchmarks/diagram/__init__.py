@@ -1,1 +1,0 @@
-"""The diagram in the README."""
