@@ -341,20 +341,5 @@ class Runner(ABC):
         Returns:
             The verdict and its reason.
         """
-        if type(self).left_on_cpu is not Runner.left_on_cpu:
-            self.load()
-            if tensor := self.left_on_cpu(batch):
-                return GpuFitness(verdict="not checked", reason=f"{tensor} stays on the CPU")
-        return GpuFitness(verdict="not checked", reason="its runner has no test")
-
-    def left_on_cpu(self, batch: Batch) -> str:
-        """Find a tensor of the loaded network that would not move to a GPU. The default `gpu_fitness` warns of it.
-
-        Args:
-            batch: The inputs to run the network on.
-
-        Returns:
-            A description of the tensor, or an empty string if none is known.
-        """
         del batch
-        return ""
+        return GpuFitness(verdict="not checked", reason="its runner has no test")

@@ -12,7 +12,6 @@ from onnxruntime.quantization import quantize_dynamic
 import coe
 from coe.errors import InvalidInput
 from coe.io.data.dataset import DataSet
-from coe.members.base import Runner
 from coe.members.devices.assignment import CPU
 from coe.members.devices.fitness import RUNS, graph_fitness
 from coe.members.profiling.estimate import gpu_fitness
@@ -144,16 +143,3 @@ def test_a_network_that_mixes_the_rows_of_a_batch_is_refused(tmp_path):
     _, pool, folder = model_of("time first", tmp_path)
     with pytest.raises(InvalidInput, match="must answer a row alike in every batch"):
         coe.predict(pool, folder, rows)
-
-
-def test_a_custom_runner_still_reports_a_tensor_through_left_on_cpu():
-    class Custom(Runner):
-        predict = close = memory_gib = None
-
-        def load(self):
-            self.tensor = "mask"
-
-        def left_on_cpu(self, batch):
-            return super().left_on_cpu(batch) or self.tensor
-
-    assert Custom().gpu_fitness(np.zeros((2, 8))).reason == "mask stays on the CPU"
