@@ -3,6 +3,8 @@
 from __future__ import annotations
 
 import time
+from contextlib import closing
+from functools import partial
 from pathlib import Path
 from typing import Any, Literal
 
@@ -13,6 +15,7 @@ from coe.cost.estimate import GIVEN_MACHINE, CoreTimes
 from coe.members.base import as_inputs, make_runner
 from coe.members.devices.assignment import Device, placed_on
 from coe.members.devices.container_limits import usable_cores
+from coe.members.profiling.measure import measure
 from coe.members.profiling.timing_sample import representative
 from coe.types import FrozenModel, Member, Pool
 from coe.types.base import Positive, PositiveCount
@@ -47,24 +50,24 @@ def thread_counts() -> list[int]:
 def measure_thread_speedups(member: Member, pool: Pool, folder: Path, rows: NDArray[Any]) -> ThreadSpeedups:
     """Time a model on one typical row with each number of threads. Other work on the machine lowers the result."""
     # One thread comes last, because torch keeps the setting for the whole process.
-    seconds = {threads: _fastest_run_s(member, pool, folder, rows, threads) for threads in (*thread_counts(), 1)}
+    seconds = {threads: _query_s(member, pool, folder, rows, threads) for threads in (*thread_counts(), 1)}
     one_thread_s = seconds.pop(1)
     return ThreadSpeedups(speedups={threads: one_thread_s / run_s for threads, run_s in seconds.items()})
 
 
-def _fastest_run_s(member: Member, pool: Pool, folder: Path, rows: NDArray[Any], threads: int) -> float:
+def _query_s(member: Member, pool: Pool, folder: Path, rows: NDArray[Any], threads: int) -> float:
     with placed_on(Device(share=threads)):
         runner = make_runner(member, pool, folder)
         runner.load()
 
-    batch = representative(as_inputs(rows, pool), 1)
-    runs_s: list[float] = []
-    try:
-        runner.predict(batch)  # warm-up
-        while len(runs_s) < _MAX_RUNS and sum(runs_s) < _BUDGET_S:
-            start_s = time.perf_counter()
-            runner.predict(batch)
-            runs_s.append(time.perf_counter() - start_s)
-    finally:
-        runner.close()
-    return min(runs_s)
+    with closing(runner):
+        (timing,) = measure(
+            runner.predict,
+            partial(representative, as_inputs(rows, pool)),
+            [1],
+            clock=time.perf_counter,
+            max_runs=_MAX_RUNS,
+            max_s=_BUDGET_S,
+            warm_up_runs=1,
+        )
+    return timing.latency_p50_s
