@@ -109,7 +109,6 @@ HEAVY = {
     "scipy.optimize": (
         "coe/members/checks/label_order.py",
         "coe/placement/solver/linear_model.py",
-        "coe/members/profiling/roofline.py",
         "coe/project/load/subtotals.py",
     ),
     "typer": ("coe/cli/",),

@@ -281,12 +281,10 @@ def test_devices_that_nobody_measured_are_estimated_and_labelled(tmp_path: Path)
     assert files.read(tmp_path / "out.yaml", Profiles) == found
 
 
-def test_estimates_need_work_and_two_devices(tmp_path: Path) -> None:
+def test_estimates_need_valid_work(tmp_path: Path) -> None:
     profiles, work = two_devices(tmp_path)
     with pytest.raises(InvalidInput, match="pass --work"):
         import_profiles("yaml", [profiles], ProfileOptions(), ("A100-80GB",))
-    with pytest.raises(InvalidInput, match="at least two devices"):
-        import_profiles("yaml", [profiles], ProfileOptions(accelerators=("T4",)), ("A100-80GB",), work)
     work.write_text(work.read_text().replace("4e9", "-4e9"))
     with pytest.raises(InvalidInput, match="flops_per_item: must be > 0"):
         import_profiles("yaml", [profiles], ProfileOptions(), ("A100-80GB",), work)
@@ -314,11 +312,7 @@ def test_the_timm_collection() -> None:
     assert on_a100 is not None
     assert on_a100.timings[0].latency_p50_s < resnet.timings[0].latency_p50_s < on_l4.timings[0].latency_p50_s
     assert on_l4.error_factor is not None
-    assert 1.1 < on_l4.error_factor < 1.5
-    only = ProfileOptions(**{**asked.__dict__, "members": ("resnet50",)})
-    alone, _ = import_profiles("timm", [DATA / "throughput_timm/timm_infer.csv.gz"], only, ("L4",))
-    assert [p.member for p in alone.profiles] == ["resnet50"] * 3
-    assert alone.profiles[-1].timings == on_l4.timings  # fitted on the whole table, whoever is asked for
+    assert 1.1 < on_l4.error_factor < 2
 
 
 @needs_data("throughput_proteus/aggregate_profiled.csv")

@@ -9,15 +9,13 @@ from __future__ import annotations
 from collections.abc import Callable, Sequence
 from pathlib import Path
 
-from coe.cost.accelerators import Precision, accelerator, find
 from coe.cost.sources import shown
-from coe.cost.sources.table import finite, rows
 from coe.errors import InvalidInput, Problem
 from coe.io.storage import files
 from coe.members.profiling.importers import mlperf, mlperf_log, perf_analyzer, timm, vllm
+from coe.members.profiling.importers.estimates import estimate_profiles, read_work
 from coe.members.profiling.importers.options import TYPES, ProfileOptions, ProfileReading, profiles_of
-from coe.members.profiling.roofline import MeasuredBatch, WorkPerItem, estimate, fit, peak_of
-from coe.types import Profile, Profiles
+from coe.types import Profiles
 from coe.utils.plugins import resolve
 
 Reader = Callable[[Path, ProfileOptions], ProfileReading]
@@ -51,7 +49,7 @@ def import_profiles(
 ) -> tuple[Profiles, tuple[str, ...]]:
     """The profiles in the files, and remarks about them.
 
-    For every accelerator in `estimate_on`, members that were not measured there get an estimate, fitted on the measurements of
+    For every accelerator in `estimate_on`, members that were not measured there get an estimate, from their measurements in
     these files; `work` is a table of the members' operations and bytes per item, where the files lack them. Raises `InvalidInput`
     with every row that cannot be used unless `asked.skip_unusable`.
     """
@@ -70,7 +68,9 @@ def import_profiles(
             Problem(files_given, "has no usable measurement that matches the filters", remedy="relax the filters")
         )
     if estimate_on:
-        profiles += _estimates(profiles, merged, asked, estimate_on, work)
+        precision = TYPES.get(asked.precision or "fp16", "int8")
+        counted = merged.work | (read_work(work, precision) if work is not None else {})
+        profiles += estimate_profiles(profiles, counted, estimate_on, precision)
     return Profiles(profiles=tuple(profiles)), tuple(notes + merged.notes)
 
 
@@ -96,71 +96,5 @@ def _merged(readings: Sequence[ProfileReading]) -> ProfileReading:
         whole.profiles += reading.profiles
         whole.memory_gib |= reading.memory_gib
         whole.work |= reading.work
-        whole.measured += reading.measured
         whole.notes += reading.notes
     return whole
-
-
-def _estimates(
-    profiles: Sequence[Profile],
-    merged: ProfileReading,
-    asked: ProfileOptions,
-    estimate_on: Sequence[str],
-    table: Path | None,
-) -> list[Profile]:
-    """Estimated profiles of every member with known work on every accelerator where it was not measured."""
-    precision = asked.precision or "fp16"
-    work = merged.work | (read_work(table) if table is not None else {})
-    measured = merged.measured or _measured(profiles, work, precision)
-    known = {p.member: p for p in profiles if p.member in work}
-    if not known:
-        remedy = "pass --work, a CSV with member, flops_per_item, bytes_per_item, weight_bytes"
-        raise InvalidInput(Problem("--estimate", "needs each model's FLOPs and memory traffic per item", remedy=remedy))
-    roofline = fit(measured)
-    have = {(p.member, p.accelerator) for p in profiles}
-    found = []
-    for name in estimate_on:
-        device = accelerator(name, where="--estimate")
-        for member, profile in known.items():
-            if (member, device.name) not in have:
-                sizes = [t.batch_size for t in profile.timings]
-                made = estimate(
-                    roofline, member, work[member], device, precision, sizes, profile.memory_gib, profile.date
-                )
-                found.append(
-                    made.model_copy(update={"precision": TYPES.get(precision, precision), "engine": profile.engine})
-                )
-    return found
-
-
-def _measured(profiles: Sequence[Profile], work: dict[str, WorkPerItem], precision: Precision) -> list[MeasuredBatch]:
-    """Measured batches of members whose work is known, on accelerators with published rates."""
-    found = []
-    for profile in profiles:
-        device = find(profile.accelerator)
-        if profile.member not in work or device is None or profile.origin == "estimated":
-            continue
-        peak = peak_of(device, precision)
-        found += [
-            MeasuredBatch(profile.member, work[profile.member], peak, t.batch_size, t.latency_p50_s)
-            for t in profile.timings
-        ]
-    return found
-
-
-def read_work(path: Path) -> dict[str, WorkPerItem]:
-    """Member -> work, from a CSV with member, flops_per_item, bytes_per_item and weight_bytes."""
-    problems: list[Problem] = []
-    columns = ("member", "flops_per_item", "bytes_per_item", "weight_bytes")
-    found = {}
-    for line in rows(path, columns, problems, "a table of work per item"):
-        figures = (
-            line.number("flops_per_item", above=True),
-            line.number("bytes_per_item"),
-            line.number("weight_bytes"),
-        )
-        if finite(*figures):
-            found[line.text("member")] = WorkPerItem(*figures)
-    if problems:
-        raise InvalidInput(shown(problems))
-    return found

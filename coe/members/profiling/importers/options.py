@@ -13,10 +13,10 @@ from typing import Literal
 
 from coe.cost import accelerators
 from coe.cost.accelerators import Accelerator, Precision
+from coe.cost.gpu_time import Work
 from coe.cost.rentals import checked, slug
 from coe.cost.sources.table import PriceRow
 from coe.errors import InvalidInput, Problem
-from coe.members.profiling.roofline import MeasuredBatch, WorkPerItem
 from coe.types import BatchTiming, Profile
 from coe.types.variants import Engine
 
@@ -134,10 +134,8 @@ class ProfileReading:
     memory_gib: dict[str, float] = field(default_factory=dict)
     """Member -> its memory according to the file."""
     memory_note: str = ""
-    work: dict[str, WorkPerItem] = field(default_factory=dict)
-    """Member -> its operations and bytes per item, where the file has them."""
-    measured: list[MeasuredBatch] = field(default_factory=list)
-    """Measurements that a roofline can be fitted on."""
+    work: dict[str, Work] = field(default_factory=dict)
+    """Member -> its operations, where the file has them."""
     unusable: list[Problem] = field(default_factory=list)
     notes: list[str] = field(default_factory=list)
 

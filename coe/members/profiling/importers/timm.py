@@ -10,17 +10,17 @@ One batch size per model, a mean, no p99 and no memory: the size of the weights 
 
 from __future__ import annotations
 
-import contextlib
 from collections import defaultdict
 from collections.abc import Iterator
-from dataclasses import dataclass, replace
+from dataclasses import dataclass
 from pathlib import Path
 
 from coe.cost.accelerators import Accelerator, Precision
+from coe.cost.gpu_time import Work
 from coe.cost.sources.table import PriceRow, finite, rows
 from coe.errors import InvalidInput, Problem
+from coe.members.profiling.importers.estimates import published_work
 from coe.members.profiling.importers.options import ProfileOptions, ProfileReading, Timed, member_name
-from coe.members.profiling.roofline import MeasuredBatch, WorkPerItem, peak_of
 
 PUBLISHED = {
     "img_size": "infer_img_size",
@@ -40,8 +40,6 @@ class TimmRow:
     """One row of either kind of table; figures that it lacks are None."""
 
     line: PriceRow
-    asked_for: bool
-    """False for models that only help to fit an estimate."""
     model: str
     accelerator: str
     precision: Precision
@@ -54,17 +52,14 @@ class TimmRow:
 
 
 def rows_of(path: Path, asked: ProfileOptions, problems: list[Problem] | None = None) -> Iterator[TimmRow]:
-    """Well-formed rows; errors in other rows of the models asked for are added to `problems`."""
+    """The well-formed rows of the models asked for; errors in their other rows are added to `problems`."""
     found: list[Problem] = [] if problems is None else problems
     columns: dict[str, str] = {}
     for line in rows(path, ("model",), found, "a timm benchmark"):
         if not columns:
             columns = _columns(line)
-        if not asked.keeps_line(line):
+        if not (asked.keeps_line(line) and asked.keeps_member(line.text("model"))):
             continue
-        asked_for = asked.keeps_member(line.text("model"))
-        if not asked_for:
-            line = replace(line, problems=[])
         called = line.text("hw") or asked.accelerator
         precision = PRECISIONS.get(line.text("precision")) if "precision" in line.cells else asked.precision
         if called is None:
@@ -77,7 +72,7 @@ def rows_of(path: Path, asked: ProfileOptions, problems: list[Problem] | None = 
         rate, step = line.number(columns["samples_per_s"], above=True), line.number(columns["step_ms"], above=True)
         if finite(size, batch, rate, step):
             rest = [_millions(line, columns[c]) for c in ("params_m", "gmacs", "macts")]
-            yield TimmRow(line, asked_for, line.text("model"), called, precision, size, batch, rate, *rest)
+            yield TimmRow(line, line.text("model"), called, precision, size, batch, rate, *rest)
 
 
 def _columns(line: PriceRow) -> dict[str, str]:
@@ -95,12 +90,11 @@ def _millions(line: PriceRow, column: str) -> float | None:
     return line.optional(column, above=True)
 
 
-def work_of(row: TimmRow) -> WorkPerItem | None:
+def work_of(row: TimmRow) -> Work | None:
     """The model's operations per image; None where the table lacks them."""
     if row.gmacs is None or row.macts is None or row.params_m is None:
         return None
-    each = BYTES[row.precision]
-    return WorkPerItem(2e9 * row.gmacs, each * 1e6 * row.macts, each * 1e6 * row.params_m)
+    return published_work(2e9 * row.gmacs, 1e6 * row.macts, 1e6 * row.params_m)
 
 
 def read(path: Path, asked: ProfileOptions) -> ProfileReading:
@@ -112,18 +106,15 @@ def read(path: Path, asked: ProfileOptions) -> ProfileReading:
         device = asked.device(row.accelerator if "hw" in row.line.cells else None, f"{row.line.where}: hw")
         if isinstance(device, Accelerator):
             found.append((row, device))
-        elif device is not None and row.asked_for:
+        elif device is not None:
             reading.unusable.append(device)
     sizes: dict[str, set[float]] = defaultdict(set)
     for row, _ in found:
-        if row.asked_for:
-            sizes[row.model].add(row.img_size)
+        sizes[row.model].add(row.img_size)
     for row, device in found:
-        alone = row.asked_for and len(sizes[row.model]) == 1
+        alone = len(sizes[row.model]) == 1
         member = member_name(row.model if alone else f"{row.model}-{row.img_size:g}px")
-        _measure(reading, row, device, member)
-        if row.asked_for:
-            _add(reading, row, device.name, member)
+        _add(reading, row, device.name, member)
     return reading
 
 
@@ -145,16 +136,5 @@ def _add(reading: ProfileReading, row: TimmRow, device_name: str, member: str) -
     if row.params_m is not None:
         weights = row.params_m * 1e6 * BYTES[row.precision] / 2**30
         reading.memory_gib[member] = max(weights, reading.memory_gib.get(member, 0.0))
-
-
-def _measure(reading: ProfileReading, row: TimmRow, device: Accelerator, member: str) -> None:
-    """Keep the row for fitting, where the table has the model's operations and the maker the device's rates."""
-    work = work_of(row)
-    if work is None:
-        return
-    if row.asked_for:
+    if (work := work_of(row)) is not None:
         reading.work[member] = work
-    with contextlib.suppress(InvalidInput):
-        peak = peak_of(device, row.precision)
-        seconds = row.batch_size / row.samples_per_s
-        reading.measured.append(MeasuredBatch(member, work, peak, row.batch_size, seconds))
