@@ -16,7 +16,7 @@ import numpy as np
 
 from benchmarks.gateway.recorded_replies import Recorded, read_sets
 from benchmarks.gateway.route_replay import Row, models_of, route_of
-from coe.gateway.routes.answers import comparison_of
+from coe.gateway.routes.comparable import comparison_of
 from coe.gateway.routes.config import Route
 from coe.gateway.routes.decision import Observation
 from coe.gateway.routes.facts import FACTS, STRICTNESSES

@@ -10,7 +10,6 @@ is worse.
 
 from __future__ import annotations
 
-from dataclasses import replace
 from functools import cache
 from typing import Any
 
@@ -143,14 +142,15 @@ class Client:
         """Model -> its answer, and how much the replies resemble the first one."""
         comparison = routing.comparison
         assert comparison is not None
-        if (item, comparison.strictness) not in self._read:
+        strictness = 1.0 if routing.ensemble is None else routing.ensemble.strictness
+        if (item, strictness) not in self._read:
             known: dict[str, int] = {}
             replies = [self.recorded.reply(item, model) for model in self.models.values()]
             groups = [*comparison.groups(replies[:-1], known)]
-            groups += [*replace(comparison, strictness=1.0).groups(replies[-1:], known)]
+            groups += [*comparison.with_strictness(1.0).groups(replies[-1:], known)]
             read = dict(zip(self.models, map(int, groups), strict=True)), comparison.alike(replies)
-            self._read[item, comparison.strictness] = read
-        groups_of, alike = self._read[item, comparison.strictness]
+            self._read[item, strictness] = read
+        groups_of, alike = self._read[item, strictness]
         if routing.action != "watch":
             return groups_of, ()
 

@@ -14,7 +14,7 @@ from typing import Any
 from coe.gateway.calls import CHEAP, EXPENSIVE, ProviderReply, total_usd
 from coe.gateway.forwarding import Chat, Json
 from coe.gateway.judges import Judge, Pair
-from coe.gateway.routes.answers import OwnAnswers, text_of
+from coe.gateway.routes.answers import FunctionComparison, OwnAnswers, text_of
 from coe.gateway.routes.decision import Routing
 from coe.gateway.routes.judging import Question
 from coe.gateway.routes.state import RouteState
@@ -243,7 +243,7 @@ def _duration_s(reply: ProviderReply | None) -> float | None:
 def _extractor_of(routing: Routing) -> OwnAnswers | None:
     """Return the user's function that extracts the answer from the replies to a request, if there is one."""
     for comparison in (*routing.comparisons, routing.comparison):
-        if comparison is not None and comparison.read is not None:
+        if isinstance(comparison, FunctionComparison):
             return comparison.read
     return None
 

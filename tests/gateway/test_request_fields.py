@@ -16,7 +16,7 @@ import pytest
 from coe.gateway.access.clients import Refused
 from coe.gateway.protocols import anthropic, responses
 from coe.gateway.protocols.base import CHAT_COMPLETIONS, Protocol
-from coe.gateway.routes.answers import CACHE_OPTIONS, COMPARABLE_FIELDS, reason_against
+from coe.gateway.routes.comparable import CACHE_OPTIONS, COMPARABLE_FIELDS, reason_against
 
 pytestmark = pytest.mark.slow
 

@@ -13,7 +13,7 @@ from typing import Any
 
 from coe.gateway.access.clients import Refused
 from coe.gateway.protocols.base import Json, Protocol, event, unknown_fields, untranslatable
-from coe.gateway.routes.answers import other_cache_option
+from coe.gateway.routes.comparable import other_cache_option
 from coe.io.llm.streams import new_id
 
 SAME = ("temperature", "top_p", "parallel_tool_calls", "user", "safety_identifier", "prompt_cache_key", "service_tier")

@@ -3,7 +3,7 @@
 The main modules, in reading order:
 
     config          a route's entry in coe.yaml
-    answers         compares replies
+    answers         compares replies, by the rule that `comparable` chooses for their request
     tasks           assigns each request to a task
     decision        describes how one request is answered
     state           makes that decision, and receives the replies; its stored fields are in `route_data`

@@ -34,7 +34,7 @@ TASK_KEYS = ("answers", "judge", "worse", "watch_only", "tools")
 class Ensemble(NamedTuple):
     """An ensemble of cheap models that may answer.
 
-    takes_text: True where it also answers if they agree to call no tool.   strictness: `Comparison.strictness` of its replies.
+    takes_text: True where it also answers if they agree to call no tool.   strictness: see `FactsComparison`.
     """
 
     tier: Tier

@@ -13,7 +13,7 @@ import numpy as np
 
 from coe.cascade.decide import decide
 from coe.cost.tokens import TokenUsage
-from coe.gateway.routes.answers import TEXT_ONLY, Comparison
+from coe.gateway.routes.answers import TEXT_ONLY, Comparison, ToolCallComparison
 from coe.gateway.routes.config import Ensemble
 from coe.gateway.routes.prompt_cache import PromptParts
 from coe.gateway.routes.prompts import Prompt
@@ -87,12 +87,9 @@ class Routing:
     @property
     def may_be_prose(self) -> bool:
         """Whether a model may write text that cannot be compared instead of a tool call."""
-        comparison = self.comparison
-        if comparison is None or comparison.kind != "tool_calls":
-            return False
         if self.ensemble and self.ensemble.takes_text:
             return False
-        return comparison.schema is None and "content" not in comparison.ignore
+        return isinstance(self.comparison, ToolCallComparison) and self.comparison.allows_prose
 
     @property
     def summary(self) -> RoutingSummary:

@@ -15,7 +15,8 @@ from typing import Any
 
 from coe.cost.tokens import TokenUsage
 from coe.errors import InvalidInput, Problem
-from coe.gateway.routes.answers import COMPARABLE_FIELDS, Json
+from coe.gateway.routes.answers import Json
+from coe.gateway.routes.comparable import COMPARABLE_FIELDS
 from coe.io.data.times import MIN_EPOCH_S, parse_timestamp
 
 _REQUESTS = ("request", "proxy_server_request", "request_body", "body")

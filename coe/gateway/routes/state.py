@@ -30,7 +30,8 @@ from pydantic import TypeAdapter
 
 from coe.cost.tokens import TokenUsage
 from coe.gateway.routes import migrations
-from coe.gateway.routes.answers import is_whole, prompt_texts
+from coe.gateway.routes.answers import ToolCallComparison, is_whole
+from coe.gateway.routes.comparable import prompt_texts
 from coe.gateway.routes.config import Route
 from coe.gateway.routes.decision import Observation, Routing, RoutingSummary
 from coe.gateway.routes.events import event
@@ -112,7 +113,8 @@ class RouteState(RouteData):
             self.count("", (*marks, task))  # counting the task's key as a mark lets it reach `REQUESTS_TO_ADMIT`
             return Routing("forward", reason=TOO_MANY_TASKS)
 
-        if routing.comparison.tools and task in self.tasks.inherited and not self.tasks.inherited[task].tools:
+        has_tools = isinstance(routing.comparison, ToolCallComparison)
+        if has_tools and task in self.tasks.inherited and not self.tasks.inherited[task].tools:
             self.inherit(task, tools_key(request))
 
         needs_name = task not in self.tasks.names and self.requests.get(task, 0) + 1 >= REQUESTS_TO_NAME
@@ -160,7 +162,7 @@ class RouteState(RouteData):
         return replace(
             routing,
             action="ask_first",
-            comparison=replace(routing.comparison, strictness=ensemble.strictness),
+            comparison=routing.comparison.with_strictness(ensemble.strictness),
             ask=ensemble.tier.members,
             ensemble=ensemble,
             check=chance < audit_share(proof) and self.has_budget(now_s),

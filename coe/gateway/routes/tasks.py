@@ -18,7 +18,8 @@ from collections.abc import Collection, Container, Mapping
 from dataclasses import dataclass, field, replace
 from typing import Any
 
-from coe.gateway.routes.answers import SHORT, Comparison, comparisons_of, prompt_texts, reason_against
+from coe.gateway.routes.answers import SHORT, Comparison, StructuredComparison
+from coe.gateway.routes.comparable import comparisons_of, prompt_texts, reason_against
 from coe.gateway.routes.config import Route
 from coe.gateway.routes.decision import Routing
 from coe.gateway.routes.facts import FACTS
@@ -88,7 +89,7 @@ class Tasks:
         config = route.of(entry)
 
         comparison = comparisons[0]
-        if comparison.kind in ("tool_calls", "json"):
+        if isinstance(comparison, StructuredComparison):
             task = self._structured_task(request, comparison, system_prompt, salt, owner, any_tools=config.any_tools)
             return Routing("forward", comparison, task, entry=entry)
 
@@ -176,7 +177,7 @@ class Tasks:
     def _structured_task(
         self,
         request: Mapping[str, Any],
-        comparison: Comparison,
+        comparison: StructuredComparison,
         system_prompt: str,
         salt: str,
         owner: str,
@@ -217,7 +218,7 @@ class Tasks:
             words = routing.entry
         elif routing.prompt is not None:
             words = "" if routing.task.endswith(NO_SYSTEM_PROMPT) else routing.prompt.words
-        elif routing.comparison is not None:
+        elif isinstance(routing.comparison, StructuredComparison):
             system_prompt, _, _ = prompt_texts(request)
             schema = (request.get("response_format") or {}).get("json_schema") or {}
             words = system_prompt or team or ", ".join(routing.comparison.tools) or str(schema.get("name") or "")

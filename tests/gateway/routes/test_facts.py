@@ -11,7 +11,8 @@ from hypothesis import given
 from hypothesis import strategies as st
 
 from coe.errors import InvalidInput
-from coe.gateway.routes.answers import Comparison, comparison_of
+from coe.gateway.routes.answers import FactsComparison
+from coe.gateway.routes.comparable import comparison_of
 from coe.gateway.routes.config import Route, route_from
 from coe.gateway.routes.decision import Observation
 from coe.gateway.routes.facts import LONGEST, STRICTNESSES, new_words, resemblance, words_of
@@ -78,7 +79,7 @@ def test_strictness_decides_which_replies_match() -> None:
     ]
     assert len("x" * 601) > LONGEST
     assert comparison.groups([*replies, None]).tolist() == [0, 1, 2, ABSTAINED, MISSING_VOTE]
-    assert Comparison("facts", question="Who was it?", strictness=0.5).groups(replies).tolist() == [0, 0, 1, ABSTAINED]
+    assert FactsComparison(question="Who was it?", strictness=0.5).groups(replies).tolist() == [0, 0, 1, ABSTAINED]
     first, second, third, prose = comparison.alike(replies)
     assert first == pytest.approx(1)
     assert second > 0.5 > third == prose == 0

@@ -8,7 +8,7 @@ from collections.abc import Callable
 
 import pytest
 
-from coe.gateway.routes.answers import comparison_of
+from coe.gateway.routes.comparable import comparison_of
 from coe.io.llm.answers import read_choice, read_quantity
 
 pytestmark = pytest.mark.slow

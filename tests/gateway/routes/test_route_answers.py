@@ -9,7 +9,8 @@ import pytest
 from hypothesis import given
 from hypothesis import strategies as st
 
-from coe.gateway.routes.answers import TEXT_ONLY, Comparison, comparison_of, is_whole
+from coe.gateway.routes.answers import TEXT_ONLY, Comparison, is_whole
+from coe.gateway.routes.comparable import comparison_of
 from coe.types import ABSTAINED, MISSING_VOTE
 
 SCALARS = st.none() | st.booleans() | st.integers() | st.floats(allow_nan=False, allow_infinity=False) | st.text()

@@ -13,7 +13,7 @@ from hypothesis import given
 from hypothesis import strategies as st
 from referencing import Registry
 
-from coe.gateway.routes.answers import comparison_of
+from coe.gateway.routes.comparable import comparison_of
 from coe.gateway.routes.schema import TooManySteps, allows, canonical
 from coe.types import ABSTAINED
 
