@@ -16,7 +16,7 @@ import coe
 from benchmarks.service.updates.model import UNITS, RayModel, UpdateHangs
 from benchmarks.service.updates.outcomes import simulate
 from benchmarks.service.updates.pairs import drawn_pair
-from coe.deploy import step_watch
+from coe.deploy import rolling_update, step_watch
 from coe.deploy.build import serve_config
 from coe.deploy.manifests.kuberay import ray_service
 from coe.deploy.rolling_update import has_surge, replaces_replicas, without_room
@@ -361,6 +361,23 @@ def test_machines_that_others_use_are_named():
     assert lacking() == {}
     assert lacking(GPU=1) == {p.member: p.node_type for p in PLAN.placements}
     assert lacking(CPU=1) == {"router": PLAN.router.node_type}
+
+
+@pytest.mark.parametrize(
+    ("gpus", "cause", "proposes_fleet"), [(1, "in use by other applications", True), (0, "too few resources", False)]
+)
+def test_a_new_application_without_room_is_told_of_fleets_if_others_use_it(monkeypatch, gpus, cause, proposes_fleet):
+    ray = RayModel(nodes(gpus=gpus))
+    ray.used["g5.xlarge-0"]["GPU"] = gpus * UNITS  # another application
+    monkeypatch.setattr(rolling_update, "applications", dict)
+    monkeypatch.setattr(rolling_update, "LiveCluster", lambda *_: ray)
+    monkeypatch.setattr(rolling_update, "send", ray.submit)
+
+    with pytest.raises(Unavailable, match=rf"{cause}: no capacity for .* on g5\.xlarge") as raised:
+        rolling_update.roll_out(version(), ray.wait, ray.notes.append)
+
+    assert ("list their folders under `projects:`" in str(raised.value)) == proposes_fleet
+    assert not ray.steps
 
 
 @pytest.mark.parametrize("policy", ["reach", "ongoing"])
