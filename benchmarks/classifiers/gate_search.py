@@ -15,12 +15,12 @@ from coe.cascade.correctness import correct_by_score
 from coe.cascade.counts import reference_answers
 from coe.cascade.evaluate import with_top_k_of
 from coe.cascade.leakage import check_no_leakage, item_hashes
+from coe.cascade.prepared import table_with_temperatures
 from coe.cascade.sweep import Bits, CheapestByCount, Configuration, Head, Pairing, SweepResult, gates_between, sweep
-from coe.cascade.temperature import table_with_temperatures
 from coe.cost.calls import CallCosts
 from coe.errors import InvalidInput, Problem
+from coe.methods.gate_learner import logistic_gate
 from coe.methods.gates import Gate
-from coe.methods.logistic_gates import logistic_gate
 from coe.types import Cascade, FloatArray, Tier
 from coe.types.tables import Outputs, PredictionTable
 

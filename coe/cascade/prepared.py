@@ -3,7 +3,7 @@
 from __future__ import annotations
 
 from collections.abc import Mapping, Sequence
-from dataclasses import dataclass
+from dataclasses import dataclass, replace
 from typing import Self
 
 import numpy as np
@@ -13,10 +13,10 @@ from coe.cascade.correctness import correct_by_score, correct_by_vote
 from coe.cascade.counts import PairedCounts, can_measure_recall, class_losses, reference_answers
 from coe.cascade.evaluate import collapsed_class, route, routing_stats, why_always_accepts, with_top_k_of
 from coe.cascade.gates import with_bar
+from coe.cascade.probabilities import with_temperatures
 from coe.cascade.rules import Scored, rule_of
 from coe.cascade.space import Space, last_tier_rule
 from coe.cascade.sweep import Bits, Head, RecallTargets, gates_between
-from coe.cascade.temperature import table_with_temperatures
 from coe.cost.calls import CallCosts
 from coe.errors import InvalidInput, Problem
 from coe.types import BoolArray, Cascade, Claim, FloatArray, FrontPoint, Tier
@@ -246,3 +246,18 @@ def _sum_at_or_above(values: FloatArray, weights: FloatArray, bars: FloatArray) 
 
     total: FloatArray = cumulative[-1] - cumulative[num_below]
     return total
+
+
+def table_with_temperatures(table: PredictionTable, temperatures: Mapping[str, float]) -> PredictionTable:
+    """Return the table as a cascade with these temperatures reads it. Other models keep a temperature of 1.
+
+    In a mean of probabilities, an overconfident model outweighs a well-calibrated one. One temperature for each model,
+    fitted on labeled items, puts them on a common scale (Guo et al. 2017, arXiv 1706.04599). This changes scores and
+    tie-breaks, but no model's answer.
+    """
+    if not temperatures or table.probs is None:
+        return table
+
+    by_column = [temperatures.get(member, 1.0) for member in table.members]
+    outputs = with_temperatures(table.outputs(table.members), by_column)
+    return replace(table, probs=outputs.probs)

@@ -18,8 +18,8 @@ from coe.cost.calls import constant
 from coe.errors import InvalidInput
 from coe.members.students.logistic import logistic_regression
 from coe.methods.gate_features import matrix
+from coe.methods.gate_learner import FEATURES, RIDGE, logistic_gate
 from coe.methods.gates import Gate, read, save, sigmoid
-from coe.methods.logistic_gates import FEATURES, RIDGE, logistic_gate
 from tests.support import factories
 
 COST = {"small": 0.1, "middle": 0.16, "other": 0.12, "large": 2.0}

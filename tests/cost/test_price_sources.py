@@ -18,10 +18,10 @@ from coe.cli.main import run
 from coe.cost.accelerators import is_slice
 from coe.cost.instance_types import has_attached_gpus
 from coe.cost.machines import price_list
-from coe.cost.owned import HOURS_PER_YEAR, owned_usd_per_hour
 from coe.cost.rentals import Rental, named_offers
 from coe.cost.sources import import_prices
 from coe.cost.sources.options import PriceOptions
+from coe.cost.sources.owned import HOURS_PER_YEAR, owned_usd_per_hour
 from coe.cost.tokens import TokenUsage, known_usd
 from coe.errors import InvalidInput
 from coe.io.storage import files

@@ -7,7 +7,6 @@
 `service`           the parts of such a run: `routers`, `members` on their `stations`, `machines`, a `journal`
 `autoscaling`       adds and removes its replicas and nodes
 `month`             replays a month of load on a plan, in steps
-`late_queries`      measures a fleet's share of late queries at several utilizations
 `verify`            checks a plan's latency SLO at its load
 ==================  ============================================================================================
 

@@ -2,7 +2,7 @@
 
 import pytest
 
-from coe.placement.simulator.late_queries import late_shares
+from coe.placement.headroom import late_shares
 
 CURVES = {
     "never late": ([0.0] * 10, 1),
