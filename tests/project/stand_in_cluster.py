@@ -13,7 +13,7 @@ import click
 
 from coe import serve
 from coe.cli import console
-from coe.deploy import head_folder, head_node, in_place, run_command
+from coe.deploy import head_folder, head_node, run_command
 from coe.deploy.blueprint import Blueprint
 from coe.deploy.head_folder import HeadFolder, folder_class
 from coe.deploy.services import rollout, service_record
@@ -107,7 +107,7 @@ class StandInCluster:
         for module, functions in stand_ins.items():
             for name, function in functions.items():
                 monkeypatch.setattr(module, name, function)
-        for module in (rollout, run_command, in_place):
+        for module in (rollout, run_command, other_entrances):
             monkeypatch.setattr(module, "deploy_and_wait", self.accept)
         for module in (connection, up, other_entrances):
             monkeypatch.setattr(module, "connected", self.connected)

@@ -12,7 +12,7 @@ import coe
 from benchmarks.classifiers.virtual_service import VirtualService, write_project
 from coe.deploy.retraining.incumbent import Incumbent
 from coe.deploy.retraining.observing import served_hours
-from coe.deploy.retraining.replayed_rows import without_replayed_rows
+from coe.deploy.retraining.recertify import without_replayed_rows
 from coe.deploy.services.on_cluster import remember
 from coe.deploy.up.load_test import _requests
 from coe.ledger import LedgerReader

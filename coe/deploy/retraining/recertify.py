@@ -5,6 +5,7 @@ from __future__ import annotations
 import math
 import os
 import time
+from collections import Counter
 from collections.abc import Iterator, Sequence
 from contextlib import contextmanager, suppress
 from dataclasses import replace
@@ -16,7 +17,6 @@ from coe.deploy.retraining.candidate import drafting
 from coe.deploy.retraining.data_key import data_keys, describe_sample, replacement_notes
 from coe.deploy.retraining.incumbent import Incumbent
 from coe.deploy.retraining.label_file import by_possible_id, read_class_names
-from coe.deploy.retraining.replayed_rows import without_replayed_rows
 from coe.deploy.retraining.retraining import retrain
 from coe.deploy.retraining.sample_shortfall import Shortfall, observed_shortfall
 from coe.deploy.retraining.sample_table import create_export_folder, last_export, save_last_export, write_sample
@@ -24,12 +24,13 @@ from coe.deploy.services.on_cluster import collect, delete_expired_inputs, remot
 from coe.deploy.services.service_record import SharedRecord, shared_record
 from coe.errors import CoeError, Command, InvalidInput, Problem, Unavailable
 from coe.io.storage import files
-from coe.ledger.input_sample import InputFormat, Reservoir, merge_reservoirs, read_sample_files
+from coe.ledger.input_sample import InputFormat, Reservoir, content_of, merge_reservoirs, read_sample_files
 from coe.ledger.reading import readers_by_plan
+from coe.members.base import as_inputs
 from coe.project.draft import DraftCache
 from coe.project.exports import create_export
 from coe.project.file import FILE
-from coe.project.folder import ProjectFolder
+from coe.project.folder import ProjectFolder, announce
 from coe.project.kind import Output
 from coe.project.refutation import serves_cascade_without_alert
 from coe.project.rounds import merge_rounds, read_rounds
@@ -41,6 +42,8 @@ from coe.project.store_entries import LEDGER
 from coe.serving.cluster.local_cluster import default_address
 from coe.types import Looks
 from coe.types.sums import HOUR_S
+
+_STANDARD_ERRORS = 4.0
 
 
 class _OnlyTestTraffic(Exception):
@@ -285,3 +288,41 @@ def _write_empty_export(incumbent: Incumbent) -> Path:
     folder = create_export(incumbent.project.cache, now_s, now_s)
     path, _ = write_sample(folder, sample, None, incumbent.features)
     return path
+
+
+def without_replayed_rows(incumbent: Incumbent, reservoirs: Sequence[Reservoir]) -> list[Reservoir]:
+    """Return the samples without the rows of the project's data, unless clients' repetitions explain them.
+
+    Such rows come from a load test that did not mark its requests. Clients repeat some inputs too, and a sample without
+    those would be biased. The data shows how many to expect: a new query equals one of its rows about as often as a row
+    equals another one (the Good-Turing estimate).
+    """
+    if not incumbent.has_rows:
+        return list(reservoirs)
+
+    data = incumbent.project.stages.inputs.rows
+    counts = Counter(map(content_of, as_inputs(data.x, incumbent.pool)))
+
+    # If the data is an earlier sample, its queries are still in the reservoirs. They are no replay of themselves.
+    since_s = read_rounds(incumbent.project.cache).tested_until_s
+    queries = [row for each in reservoirs if each.is_uniform for row in each.rows if row.at_s > since_s]
+    matches = sum(row.content in counts for row in queries)
+    if not matches or matches <= len(queries) * _max_repeated_share(counts, len(queries)):
+        return list(reservoirs)
+
+    announce(
+        incumbent.project,
+        f"{matches:,} of {len(queries):,} sampled queries are rows of the project's data, and are left out. "
+        "Load tests should send the header `X-Coe-Test: 1`.",
+    )
+    return [
+        replace(each, rows=[row for row in each.rows if row.at_s <= since_s or row.content not in counts])
+        for each in reservoirs
+    ]
+
+
+def _max_repeated_share(counts: Counter[bytes], queries: int) -> float:
+    """Return the largest plausible share of new queries that equal a row of the data."""
+    rows = counts.total()
+    share = sum(count for count in counts.values() if count > 1) / rows
+    return share + _STANDARD_ERRORS * math.sqrt(share * (1 - share) * (1 / queries + 2 / rows))

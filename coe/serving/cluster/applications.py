@@ -9,6 +9,7 @@ from __future__ import annotations
 
 import logging
 import os
+import time
 from collections.abc import Iterator, Mapping
 from contextlib import contextmanager
 from dataclasses import dataclass, replace
@@ -16,18 +17,18 @@ from typing import Any
 
 import ray
 from ray import serve
-from ray.exceptions import RayActorError, RayTaskError
+from ray.exceptions import ActorDiedError, GetTimeoutError, RayActorError, RayTaskError
 from ray.serve import Application, RunTarget
 from ray.serve.config import HTTPOptions, gRPCOptions
 from ray.serve.deployment import Deployment
 from ray.serve.schema import ApplicationStatus, ServeApplicationSchema, ServeDeploySchema
 
+from coe.errors import Command, Unavailable
 from coe.serving.cluster import private_api
 from coe.serving.cluster.capabilities import uses_private_apis
 from coe.serving.cluster.deployment_names import planned_name
 from coe.serving.cluster.labels import PACKING_ENV
 from coe.serving.cluster.private_api import BuiltApplication, running_deployment, serve_controller
-from coe.serving.cluster.proxy_health import recover_from_failed_start
 from coe.serving.cluster.serve_state import config_entries as config_entries
 from coe.serving.cluster.serve_state import deployment_details
 from coe.serving.cluster.serve_state import serve_details as serve_details
@@ -41,6 +42,10 @@ COMPANION = "~"
 """Follows the name of a gateway in those of the applications that run its models; no project's name has it."""
 FOLDER_ENV = "COE_FOLDER"
 """Tells a gateway the folder of its project."""
+
+PROXY_START_S = 120.0
+"""Seconds that a proxy may take on a busy machine, where Serve replaces those that are late."""
+PROXY_POLL_S = 0.5
 
 
 @dataclass(frozen=True)
@@ -241,3 +246,54 @@ def send_file(config: Mapping[str, Any]) -> None:
     with quiet():
         (entry,) = ServeDeploySchema.model_validate(config).applications
         _write_file(without=entry.name, entry=entry)
+
+
+def recover_from_failed_start(error: Exception) -> None:
+    """Wait for the proxy of a Ray Serve that this process has just tried to start.
+
+    Serve itself retries forever, and only logs the cause.
+
+    Args:
+        error: The error of that attempt. If the proxy was merely slow, Serve may still bring one up.
+
+    Raises:
+        Unavailable: If the proxy cannot start. Serve, which has no applications yet, is then shut down, so that the
+            next attempt does not mistake it for a working one.
+    """
+    deadline_s = time.monotonic() + PROXY_START_S
+    cause = _cause_of_failure(error)
+    while not cause and time.monotonic() < deadline_s:
+        try:
+            if _are_proxies_ready():
+                return
+        except (GetTimeoutError, RayActorError, RayTaskError) as later:
+            cause = _cause_of_failure(later)
+        time.sleep(PROXY_POLL_S)
+
+    if not serve.status().applications:
+        serve.shutdown()
+    raise Unavailable(f"Ray Serve's proxy cannot start: {cause or error}{_proxy_remedy(cause)}")
+
+
+def _are_proxies_ready() -> bool:
+    """Return whether the proxies run. Only through private APIs does a failed one raise its error."""
+    if not uses_private_apis():
+        return set(serve.status().proxies.values()) == {"HEALTHY"}
+
+    proxies = ray.get(serve_controller().get_proxies.remote())
+    return bool(ray.get([proxy.ready.remote() for proxy in proxies.values()], timeout=PROXY_START_S / 4))
+
+
+def _cause_of_failure(error: Exception) -> str:
+    """Return the exception that the proxy raised; empty if it was only late or was replaced."""
+    has_raised = isinstance(error, RayTaskError) or (isinstance(error, ActorDiedError) and error.actor_init_failed)
+    return str(error).strip().splitlines()[-1] if has_raised else ""
+
+
+def _proxy_remedy(cause: str) -> str:
+    if "/tmp/haproxy-serve" not in cause:
+        return ""
+    return (
+        ". Another user of this machine owns that folder: remove it, or restart Ray with RAY_SERVE_ENABLE_HA_PROXY=0, "
+        f"or let `{Command('up', '--local')}` start Ray"
+    )

@@ -6,6 +6,7 @@ in another list, and takes a list of strings for a batch. TEI, at `/predict`, ta
 
 from __future__ import annotations
 
+import json
 from collections.abc import Iterator, Mapping
 from dataclasses import dataclass, field
 from typing import Any, Literal
@@ -14,13 +15,18 @@ import numpy as np
 
 from coe.errors import InvalidInput
 from coe.io.data.records import RecordReader
-from coe.members.served_labels import scoring_member
-from coe.serving.http import pipeline_parameters, protocol
+from coe.members.served_labels import scored_labels, scoring_member
+from coe.serving.http import protocol
 from coe.serving.http.image_items import PictureReader
 from coe.serving.http.protocol import ObjectKeys, check_switch, refused, shown
 from coe.serving.http.top_classes import validate_top_k
 from coe.types import Pool
 from coe.types.clients import ClientSettings
+
+FIXED_PARAMETERS = frozenset(
+    {"max_length", "padding", "batch_size", "candidate_labels", "multi_label", "hypothesis_template"}
+)
+"""Those that a request may only repeat. `padding` and `batch_size` change no answer, so they are ignored."""
 
 Dialect = Literal["inference_api", "tei"]
 
@@ -28,9 +34,7 @@ BODY = ObjectKeys(
     required=frozenset({"inputs"}),
     optional=frozenset({"model", "parameters", "options", "truncate", "truncation_direction", "raw_scores"}),
 )
-PARAMETERS = ObjectKeys(
-    optional=pipeline_parameters.KEYS | {"top_k", "function_to_apply", "truncation", "return_all_scores"}
-)
+PARAMETERS = ObjectKeys(optional=FIXED_PARAMETERS | {"top_k", "function_to_apply", "truncation", "return_all_scores"})
 PAIR = ObjectKeys(required=frozenset({"text"}), optional=frozenset({"text_pair"}))
 IMAGE_TOP_K = 5
 """The default of the image classification pipeline."""
@@ -120,8 +124,8 @@ class InputsReader:
         if inputs in ("", []):
             raise EmptyInputs(refused("inputs", "must not be empty").problems)
 
-        label_names = pipeline_parameters.candidate_names(parameters, self.pool, self.settings)
-        pipeline_parameters.check_fixed_parameters(parameters, self.pool, self.settings)
+        label_names = candidate_names(parameters, self.pool, self.settings)
+        check_fixed_parameters(parameters, self.pool, self.settings)
 
         is_image = PictureReader.of(self.pool) is not None
         is_batch = self._is_batch(inputs)
@@ -225,3 +229,44 @@ def _may_truncate(body: Mapping[str, Any], parameters: Mapping[str, Any]) -> boo
         check_switch("parameters.truncation", parameters.get("truncation")),
     ]
     return False not in choices
+
+
+def check_fixed_parameters(parameters: Mapping[str, Any], pool: Pool, settings: ClientSettings) -> None:
+    """Raise `InvalidInput` if a parameter asks for other answers than the certified ones."""
+    _check_equal(parameters, "max_length", settings.max_length)
+    _check_equal(parameters, "hypothesis_template", settings.hypothesis)
+
+    # In a zero-shot call, the default is a softmax over the labels, unless there is only one.
+    is_multi_label = check_switch("parameters.multi_label", parameters.get("multi_label"))
+    is_stated = is_multi_label is not None or "candidate_labels" in parameters
+    if is_stated and len(scored_labels(pool)) > 1 and bool(is_multi_label) != bool(pool.labels):
+        rule = f"must be {shown(bool(pool.labels))} for this model"
+        raise refused("parameters.multi_label", rule, shown(bool(is_multi_label)))
+
+
+def _check_equal(parameters: Mapping[str, Any], key: str, certified: object) -> None:
+    if parameters.get(key, certified) != certified:
+        allowed = "omitted" if certified is None else f"{shown(certified)} or omitted"
+        raise refused(
+            f"parameters.{key}", f"must be {allowed}: the certificate covers no other", shown(parameters[key])
+        )
+
+
+def candidate_names(parameters: Mapping[str, Any], pool: Pool, settings: ClientSettings) -> dict[str, str]:
+    """Return a zero-shot call's name for each label, which is the label or its description. Other calls have none.
+
+    Raises:
+        InvalidInput: The candidates are not the served labels.
+    """
+    given = parameters.get("candidate_labels")
+    if given is None:
+        return {}
+
+    candidates = [name.strip() for name in given.split(",")] if isinstance(given, str) else given
+    described = {label: settings.descriptions.get(label, label) for label in scored_labels(pool)}
+    for names in (described, {label: label for label in described}):
+        if isinstance(candidates, list) and sorted(candidates, key=str) == sorted(names.values()):
+            return names
+
+    served = json.dumps(list(described.values()), ensure_ascii=False)
+    raise refused("parameters.candidate_labels", f"must be the served labels {served}, in any order", shown(given))

@@ -25,9 +25,8 @@ from coe.ledger.report.findings.replanning import replanning, speed_rows
 from coe.ledger.report.findings.served_summary import served_summary, utilization
 from coe.ledger.report.findings.shortfall import describe_missed_slo, load_warning, misses_slo
 from coe.ledger.report.live.alerts import alerts
-from coe.ledger.report.live.course import course
 from coe.ledger.report.live.overdue import Overdue, describe_overdue
-from coe.ledger.report.live.types import LiveCalls, LiveCost, LiveTier, LiveView, LiveWindow, WindowName
+from coe.ledger.report.live.types import LiveCalls, LiveCost, LiveMoment, LiveTier, LiveView, LiveWindow, WindowName
 from coe.ledger.report.pricing.baseline import Comparison, compare, planned_usd_per_1k
 from coe.ledger.report.pricing.bill import Bill, per_1k, price_usage, rent_usd
 from coe.ledger.report.pricing.measured_baseline import with_measured_baseline
@@ -37,7 +36,7 @@ from coe.ledger.report.speeds import Speed, measure_speeds
 from coe.ledger.report.summary import escalation_tier
 from coe.ledger.report.sums.activity import MINUTE_S
 from coe.ledger.report.sums.audits import Audited
-from coe.ledger.report.sums.running_totals import RunningTotals, Sums
+from coe.ledger.report.sums.running_totals import SHORTEST_SLOT_S, RunningTotals, Sums
 from coe.ledger.report.sums.tier_flow import planned_accepted, planned_reach, tier_flow
 from coe.ledger.report.sums.usage import Usage
 from coe.ledger.report.types import Basis, CallRow, Replanning
@@ -47,6 +46,9 @@ from coe.types.sums import HOUR_S
 
 PERIODS: dict[WindowName, str] = {"minute": "in the last minute", "hour": "in the last hour", "all": "since startup"}
 LENGTHS_S: dict[WindowName, float] = {"minute": MINUTE_S, "hour": HOUR_S}
+
+MIN_STEP_SHARE = 0.25
+"""The smallest part of a step that is plotted."""
 
 
 def live_view(
@@ -366,3 +368,35 @@ def _accuracy_in_words(plan: Plan) -> str:
     if plan.workload.is_label_free:
         measured = f"{certificate.losses:,} of {certificate.items:,} held-out answers differed"
     return f"{measured}; {claimed(certificate)}, with {1 - certificate.delta:.0%} confidence"
+
+
+def course(running: RunningTotals, name: WindowName, now_s: float) -> Iterator[LiveMoment]:
+    """Yield the steps of a window, earliest first. Each has the shortest length at which the whole window is kept."""
+    plan = running.plan
+    last_tier = escalation_tier(plan.cascade)
+    step_s = _step_s(name, now_s - running.started_s)
+
+    for start_s, sums in running.slots(step_s, now_s):
+        usage = running.recent_usage(start_s, min(start_s + step_s, now_s), sums)
+        seconds = usage.window.seconds
+        if seconds < MIN_STEP_SHARE * min(step_s, MINUTE_S):
+            continue
+
+        reach = tier_flow(plan, usage).reach
+        latencies = sums.response_times()
+        own_usd = rent_usd(plan, usage) / usage.routers + sums.fee_usd
+        yield LiveMoment(
+            at_s=start_s,
+            seconds=seconds,
+            rate_per_s=sums.requests / seconds,
+            failed=sums.failed,
+            latency_s=latencies.quantile(plan.workload.latency_quantile, sums.requests),
+            usd_per_1k=per_1k(own_usd, sums.answers),
+            escalated=reach[last_tier] if last_tier and reach else None,
+        )
+
+
+def _step_s(name: WindowName, uptime_s: float) -> float:
+    if name == "minute" or uptime_s <= MINUTE_S:
+        return SHORTEST_SLOT_S
+    return MINUTE_S if name == "hour" or uptime_s <= HOUR_S else HOUR_S

@@ -7,12 +7,12 @@ from collections.abc import Iterable, Iterator, Mapping
 from html import escape
 
 from coe.cost import formatting
+from coe.ledger.report.decisions import dissent_sentences
 from coe.ledger.report.types import Report
-from coe.ledger.report.views.dissent import sections_with_dissent
 from coe.ledger.report.views.drawing import palette_css
 from coe.ledger.report.views.plots import CSS as PLOTS_CSS
 from coe.ledger.report.views.plots import report_plots
-from coe.ledger.report.views.sections import Section, Table, TableRow, cascade, latency_evidence, traffic
+from coe.ledger.report.views.sections import Section, Table, TableRow, cascade, latency_evidence, sections, traffic
 
 CSS = (
     palette_css()
@@ -76,6 +76,11 @@ footer{color:var(--soft);font-size:12px;text-align:center;padding-top:4px}
 @media print{body{background:none;font-size:11pt}main{padding:0;max-width:none;gap:12px}section,.card{break-inside:avoid}}
 """
     + PLOTS_CSS
+)
+
+_DISSENT_TITLES = ("voter", "tier", "escalations", "dissented alone", "last tier sided with it")
+_DISSENT_EXPLANATION = (
+    "A voter dissents alone if all others agree on another answer. A range allows for votes that were not awaited."
 )
 
 
@@ -207,3 +212,22 @@ def _cell(text: str) -> str:
 def _prose(text: str) -> str:
     """Escape a text, and show what it has between backticks as code."""
     return re.sub("`([^`]+)`", r"<code>\1</code>", escape(text))
+
+
+def sections_with_dissent(report: Report) -> Iterator[Section]:
+    """Yield a report's sections, with the table after the tiers."""
+    as_notes = set(dissent_sentences(report.decisions))
+    notes = tuple(note for note in report.notes if note not in as_notes)
+
+    for section in sections(report.model_copy(update={"notes": notes})):
+        yield section
+        if section.key == "tiers" and as_notes:
+            yield Section("dissent", "Dissent", _dissent_table(report), (_DISSENT_EXPLANATION,))
+
+
+def _dissent_table(report: Report) -> Table:
+    rows = []
+    for voter in () if report.decisions is None else report.decisions.dissent:
+        upheld = "-" if voter.upheld is None else formatting.percent(voter.upheld, 0)
+        rows.append(TableRow((voter.model, str(voter.tier + 1), f"{voter.escalations:,}", voter.alone_text, upheld)))
+    return Table(_DISSENT_TITLES, "lrrrr", tuple(rows))
