@@ -336,7 +336,7 @@ def test_one_model_gets_students_and_its_rare_missing_values(monkeypatch: pytest
     Path("coe.yaml").write_text("models: {large: model.skops}\nstudents: [first-trees]\n")
     frame[2000:].assign(note="unread").to_parquet("table.parquet", index=False)
     assert coe.score("table.parquet", "quick.parquet", differs=0.01).job.cascade.members == ("large",)
-    monkeypatch.setattr("coe.scoring.jobs.training.MIN_REFERENCE_TIME_S", 0.0)
+    monkeypatch.setattr("coe.scoring.jobs.reuse.MIN_REFERENCE_TIME_S", 0.0)
     bill = coe.score("table.parquet", "scored.parquet", differs=0.01)
     assert bill.job.cascade.members == ("student-first-trees", "large")
     assert bill.job.errors == 0
@@ -398,8 +398,8 @@ def test_a_model_that_fails_on_the_columns_asks_for_its_classes_and_names_the_co
 
 @pytest.mark.usefixtures("log")
 def test_a_student_learns_from_synthetic_rows_that_the_reference_labels(monkeypatch):
-    monkeypatch.setattr("coe.scoring.jobs.training.MIN_REFERENCE_TIME_S", 0.0)
-    monkeypatch.setattr("coe.scoring.jobs.training.SYNTHETIC_ROWS", 0)
+    monkeypatch.setattr("coe.scoring.jobs.reuse.MIN_REFERENCE_TIME_S", 0.0)
+    monkeypatch.setattr("coe.scoring.jobs.reuse.SYNTHETIC_ROWS", 0)
     monkeypatch.setattr("coe.members.students.mlp.SYNTHETIC_ROWS", 777)
     Path("coe.yaml").write_text("models: {large: 'scoring_models:large'}\nstudents: [mlp]\n")
     parquet.write_table(ROWS, "table.parquet")

@@ -5,16 +5,19 @@ Every step reads what is stored and does only the rest, so the same call resumes
 
 from __future__ import annotations
 
-from collections.abc import Callable, Iterator
+from collections.abc import Callable, Iterator, Sequence
 from contextlib import ExitStack
-from dataclasses import replace
+from dataclasses import dataclass, replace
 from functools import partial
+from itertools import compress, islice
 
 import numpy as np
 
 from coe.deploy.services.project import ClassifierProject
-from coe.errors import TooManyFailures, Unavailable
+from coe.errors import Problem, TooManyFailures, Unavailable
+from coe.io.data.label_column import few
 from coe.ledger.report.jobs import Estimate, JobBill
+from coe.ledger.report.views.text import in_text
 from coe.members.profiling.timing_sample import SAMPLE_ROWS
 from coe.project import job_records as records
 from coe.project.approval import Approved, ProjectPlan, approve
@@ -23,6 +26,8 @@ from coe.project.check.recall_text import plan_recall_losses, recall_warning
 from coe.project.folder import locked
 from coe.project.stages.long_texts import long_row_notes, uncertified_row_notes
 from coe.scoring.batch_api import BatchApi
+from coe.scoring.id_columns import FILE_COLUMN, is_formula, string_array
+from coe.scoring.items import ItemSchema
 from coe.scoring.jobs.backends import Backends
 from coe.scoring.jobs.consent import Consent
 from coe.scoring.jobs.execution import JobExecutor
@@ -33,12 +38,14 @@ from coe.scoring.jobs.planning import JobPlanner
 from coe.scoring.jobs.population import Population
 from coe.scoring.jobs.reuse import TierSupply
 from coe.scoring.jobs.state import JobState
-from coe.scoring.jobs.table_notes import TableNotes
+from coe.scoring.jobs.table_sample import TableSample
 from coe.scoring.passes import PassRunner
 from coe.scoring.result_file import ResultFile
 from coe.scoring.source import TableSource
 from coe.scoring.store import OutputStore, Scores
 from coe.types import Plan, Pool
+
+MAX_SHOWN_LINES = 5
 
 
 def run_job(
@@ -226,4 +233,72 @@ def _collect(backends: Backends, model: str, store: OutputStore) -> None:
         backends.notify(
             f"An earlier job still has {n_open:,} requests to {model} in open batches. "
             "Wait until they have ended, or those in this table are paid twice."
+        )
+
+
+@dataclass(frozen=True)
+class TableNotes:
+    """Sentences about a job's table."""
+
+    remarks: tuple[str, ...]
+    """How the columns are used. They precede the estimate."""
+    warnings: tuple[str, ...]
+    """What is left out, empty or changed. They precede the estimate, and are repeated in the bill."""
+
+    @classmethod
+    def collect(cls, source: TableSource, sample: TableSample, schema: ItemSchema, output: ResultFile) -> TableNotes:
+        """Return the notes about a table whose sample has been read."""
+        warnings = (
+            *source.reader.notes,
+            *_describe_malformed_lines(source, output),
+            *sample.warnings(schema.features),
+            *_describe_formulas(sample, schema.pool.classes, output),
+        )
+        return cls(tuple(_describe_columns(source, sample, schema)), warnings)
+
+    def add_to(self, estimate: Estimate) -> Estimate:
+        """Return an estimate whose text starts with the notes."""
+        notes = [*self.remarks, *self.warnings]
+        return replace(estimate, text=f"{in_text(notes, [])}\n\n{estimate.text}") if notes else estimate
+
+    def add_to_bill(self, bill: JobBill) -> JobBill:
+        """Return a bill with the warnings, and with all notes in its estimate."""
+        estimate = None if bill.estimate is None else self.add_to(bill.estimate)
+        return replace(bill, notes=(*self.warnings, *bill.notes), estimate=estimate)
+
+
+def _describe_columns(source: TableSource, sample: TableSample, schema: ItemSchema) -> Iterator[str]:
+    if len(schema.features) > 1 and schema.pool.is_array:
+        yield f"The models get these columns, in this order: {few(schema.features)}."
+    if sample.is_reordered:
+        yield "The table's columns were put in the order of the models or of earlier jobs; --column sets another."
+
+    if not sample.id_columns:
+        others = [name for name in source.reader.columns if name not in schema.features]
+        if len(source.reader.parts) > 1:
+            others.append(f"{FILE_COLUMN} for the name of the part")
+        examples = f", such as {few(others)}" if others else ""
+        yield f"The output has no ID column, only `row`, the position in the table. --id copies a column{examples}."
+
+
+def _describe_malformed_lines(source: TableSource, output: ResultFile) -> Iterator[str]:
+    n_malformed = source.reader.n_malformed
+    if n_malformed:
+        yield f"Malformed lines that are skipped: {n_malformed:,}. The job lists them in {output.skipped_path}."
+        for problem in islice(source.reader.malformed_lines(), MAX_SHOWN_LINES):
+            yield str(Problem(problem.where, problem.rule, problem.found))
+
+
+def _describe_formulas(sample: TableSample, classes: Sequence[str], output: ResultFile) -> Iterator[str]:
+    if not output.escapes_formulas:
+        return
+
+    changed = [f"{column.n_formulas:,} values of '{column.name}'" for column in sample.copied if column.n_formulas]
+    escaped_classes = compress(classes, is_formula(string_array(classes)).to_pylist())
+    changed += [f"the answer '{name}'" for name in escaped_classes]
+    if changed:
+        yield (
+            f"In {output.name}, an apostrophe precedes {' and '.join(changed)}, so that spreadsheets do not run them "
+            "as formulas. To keep them unchanged, as a join needs, add --no-escape-formulas, and --overwrite if the "
+            "file exists."
         )

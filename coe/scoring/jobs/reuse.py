@@ -15,24 +15,36 @@ from __future__ import annotations
 import json
 import math
 import shutil
-from collections.abc import Callable
+import time
+from collections.abc import Callable, Iterator
 from pathlib import Path
+from typing import Any
 
 import numpy as np
 from filelock import BaseFileLock, FileLock
+from numpy.typing import NDArray
 from pydantic import ValidationError
 
 from coe.cascade.table_certificate import TableGuarantee, answers_and_scores, count_reaching
 from coe.cascade.table_forecast import evidence_of, pooled_evidence
+from coe.cost.formatting import duration
+from coe.cost.machines import HERE
 from coe.errors import InvalidInput
 from coe.io.storage.atomic import write_text
 from coe.io.storage.permissions import private_folder
 from coe.members.checks.model_check import CheckedModels
+from coe.members.code import fingerprint
+from coe.members.students.mlp import SYNTHETIC_ROWS
+from coe.members.students.recipe import Targets, TrainingSet
+from coe.members.students.training import load_or_train_students, recipes_for
+from coe.project.cache import digest
 from coe.project.folder import ProjectFolder
 from coe.project.job_records import JOBS
+from coe.project.stages.distillation import MIN_TRAINING_ROWS, answers_as_labels
+from coe.scoring.items import Items
 from coe.scoring.jobs.backends import Backends
 from coe.scoring.jobs.pilot import MIN_ROWS, Pilot
-from coe.scoring.jobs.training import train_students
+from coe.scoring.store import Scores
 from coe.types import BoolArray, Cascade, FloatArray, IntArray, Member
 from coe.types.jobs import FirstTier, KeptTier
 from coe.types.pool import STUDENT
@@ -44,6 +56,11 @@ MAX_LOST_SHARE = 0.2
 
 RECORD = "tier.json"
 _FOLDER_PLACEHOLDER = "{students}"
+
+MIN_REFERENCE_TIME_S = 180.0
+"""The time of a local reference model for the whole table, below which training students rarely pays."""
+MAX_SYNTHETIC_SHARE = 0.05
+"""The most synthetic rows that the reference model labels, as a share of the table. The output does not use them."""
 
 
 class TierSupply:
@@ -306,3 +323,53 @@ def _copy_students(kept: KeptTier, source: Path, destination: Path) -> None:
     for student in kept.students:
         recipe = student.name.removeprefix(STUDENT)
         shutil.copytree(source / recipe, destination / recipe, dirs_exist_ok=True)
+
+
+def train_students(backends: Backends, pilot: Pilot) -> Iterator[Member | str]:
+    """Yield the students of the reference model, and notes on those that were not trained."""
+    project = backends.project
+    pool = backends.pool
+    job = backends.state.job
+    reference = pool.member(job.reference)
+    training = pilot.sample.training
+
+    scores = pilot.stored_scores(reference.name, training)
+    is_answered = scores.answers >= 0
+    x = training.x[is_answered]
+    answers = scores.answers[is_answered]
+    probs = None if scores.probs is None else scores.probs[is_answered]
+
+    recipes = recipes_for(reference, pool, project.file.recipes)
+    if len(x) < MIN_TRAINING_ROWS or len(np.unique(answers)) < 2 or not recipes:
+        yield "No student was trained: no recipe applies, or the sample has only one class."
+        return
+
+    if job.first_tier is None and not project.on_cluster and not backends.is_hosted(reference.name):
+        (baseline,) = backends.pass_options(reference.name, job.rows)
+        if baseline.seconds < MIN_REFERENCE_TIME_S:
+            needed = duration(baseline.seconds)
+            yield f"No student was trained, because {reference.name} alone needs only about {needed}."
+            return
+
+    n_synthetic = 0
+
+    def label_rows(rows: NDArray[Any]) -> Targets:
+        nonlocal n_synthetic
+        n_synthetic += len(rows)
+        with pilot.load_locally(reference.name) as score:
+            outputs = score(Items(np.arange(len(rows)), rows, {}))
+        return Targets(answers_as_labels(outputs.answers), outputs.probs)
+
+    can_label = not reference.traits.is_remote and MAX_SYNTHETIC_SHARE * job.rows >= SYNTHETIC_ROWS
+    data = TrainingSet.from_outputs(
+        reference, pool, project.folder, x, answers, probs, label_rows if can_label else None
+    )
+    data_fingerprint = digest(fingerprint(reference, project.folder), *training.rows, *answers)
+
+    started_s = time.time()
+    yield from load_or_train_students(data, data_fingerprint, recipes, project.progress, backends.state.students_folder)
+
+    meter = backends.runner.meter
+    meter.record_node_time(backends.local_offer, 1, started_s, time.time())
+    synthetic = np.arange(n_synthetic)
+    meter.record_task("(training)", HERE, None, Scores(synthetic, synthetic, busy_s=time.time() - started_s))
