@@ -5,23 +5,26 @@ from __future__ import annotations
 import re
 from collections.abc import Iterator, Mapping, Sequence
 from contextlib import suppress
+from dataclasses import dataclass
 from pathlib import Path
 from typing import Any
 
 import yaml
 
-from coe.errors import CoeError
+from coe.errors import CoeError, InvalidInput, Problem
 from coe.io.data.image_folders import count_by_class, count_images
 from coe.io.data.label_column import words
 from coe.io.data.table_files import is_table, read_table
 from coe.io.data.table_formats import FORMATS, ending_of
 from coe.io.data.time_order import holds_dates, row_times, sorted_time_column, splits_by_time, time_blocks
 from coe.members.discovery import UNKNOWN_BUILDER, entries, models_in, torch_weights_in
+from coe.members.hub.classes import config_labels
 from coe.members.hub.setfit import is_setfit_folder
-from coe.project.hub_proposal import propose_hub_model
+from coe.members.hub.source import CONFIG, Source
 from coe.project.label_proposal import label_for_models
 from coe.project.moderation_proposal import propose_moderation
 from coe.project.text_proposal import TextTable, head_labels, is_multi_label_head, text_table
+from coe.types import Member
 from coe.types.pool import STUDENTS
 
 HELD_OUT = {"test", "testing", "holdout", "heldout", "valid", "validation", "val", "eval", "dev", "rest"}
@@ -42,6 +45,13 @@ _RESIZE_COMMENT = (
     "  # {onnx: net.onnx, resize: 256, crop: 224, mean: [0.485, 0.456, 0.406], std: [0.229, 0.224, 0.225]}",
 )
 _MULTI_LABEL_LINE = "multi_label: true  # or only the labels that matter: {toxic: 0.5, threat: 0.2}"
+
+EXAMPLE_CLASSES = ("negative", "positive")
+ENCODER_PROMPT = "Text: {item} Which of these fits the text: {classes}? Answer with that word only."
+DECODER_PROMPT = "Classify the text as one of: {classes}.\n\nText: {item}"
+"""The instructions come first, so that they are computed once."""
+REPLY_START = 'I would classify this text as "'
+"""Small models answer in a sentence, whatever the prompt asks for."""
 
 
 def proposal(folder: Path) -> str | None:
@@ -295,3 +305,79 @@ def _yaml(value: object) -> str:
     return yaml.safe_dump([value], default_flow_style=True, sort_keys=False, allow_unicode=True, width=10**9).strip()[
         1:-1
     ]
+
+
+@dataclass(frozen=True)
+class HubModel:
+    """A model's entry in `coe.yaml`, with what else the file must say."""
+
+    entry: dict[str, Any]
+    comments: tuple[str, ...] = ()
+    reads_images: bool = False
+    is_multi_label: bool = False
+    labels: tuple[str, ...] = ()
+
+
+def propose_hub_model(name: str, classes: Sequence[str]) -> HubModel:
+    """Return the entry for a model's latest commit.
+
+    Args:
+        name: Its name or URL on the Hub.
+        classes: The data's classes; empty if it has no labels.
+
+    Raises:
+        InvalidInput: The model is no classifier.
+        Unavailable: The Hub does not have it, or cannot be reached.
+    """
+    name = name.removeprefix("https://huggingface.co/").strip("/")
+    member = Member(name="large", runner="transformers", model=name)
+    revision = Source(member, Path()).latest_commit()
+
+    source = Source(member.model_copy(update={"options": {"revision": revision}}), Path())
+    return _by_task(source, {"revision": revision}, classes)
+
+
+def _example_prompt(source: Source) -> dict[str, str]:
+    if source.settings(CONFIG).get("is_encoder_decoder"):
+        return {"prompt": ENCODER_PROMPT}
+
+    has_template = (source.folder / "chat_template.jinja").is_file() or (
+        "chat_template" in source.settings("tokenizer_config.json")
+    )
+    return {"prompt": DECODER_PROMPT + ("" if has_template else "\n\n"), "reply_start": REPLY_START}
+
+
+def _by_task(source: Source, pinned: dict[str, Any], classes: Sequence[str]) -> HubModel:
+    config = source.settings(CONFIG)
+    architectures = ", ".join(config.get("architectures") or ())
+    entry = {"transformers": source.name, **pinned}
+    words = {"classes": list(classes or EXAMPLE_CLASSES)}
+
+    if source.is_language_model:
+        prompt = _example_prompt(source)
+        comments = [
+            "Replace `prompt` and `classes` with yours. If you have its answers, name their column: `data.answers`."
+        ]
+        if "reply_start" in prompt:
+            comments.append("`reply_start` begins its reply. Remove it for a guard, or if your own requests have none.")
+        saved_dtype = config.get("dtype") or config.get("torch_dtype")
+        precision = {"precision": saved_dtype} if saved_dtype in ("float16", "bfloat16") else {}
+        return HubModel(entry | precision | prompt | words, tuple(comments))
+
+    source.check_task()
+    if any(str(label).lower().startswith("entail") for label in (config.get("id2label") or {}).values()):
+        return HubModel(
+            {"zero-shot": source.name, **pinned, **words}, ("It scores the words in `classes`; use yours.",)
+        )
+
+    is_timm = "pretrained_cfg" in config
+    if "Classification" not in architectures and not is_timm and source.base is None:
+        remedy = f"a sentence encoder needs a head, in coe.yaml: {{embeddings: {source.name}, head: head.skops}}"
+        raise InvalidInput(Problem("--model", "must be a classifier or a language model", architectures, remedy))
+
+    return HubModel(
+        entry | ({"threshold": 0.5, "score": "sigmoid"} if source.has_one_output else {}),
+        reads_images=is_timm or "ImageClassification" in architectures,
+        is_multi_label=config.get("problem_type") == "multi_label_classification",
+        labels=config_labels(config),
+    )

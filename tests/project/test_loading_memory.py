@@ -8,7 +8,7 @@ import coe
 from coe.placement.effort import Effort
 from coe.placement.request import PlanRequest, single_model_cascade
 from coe.placement.schedule import peak_plan
-from coe.project.check.loading_memory import loading_notes
+from coe.project.check.serving_notes import loading_notes
 from coe.types import Member, Profiles
 from tests.support import factories
 

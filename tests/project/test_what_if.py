@@ -19,13 +19,13 @@ from coe.cost.money import dollars
 from coe.errors import Problem
 from coe.placement.simulator import compiled_engine, verify
 from coe.placement.simulator.memo import SIMULATIONS
-from coe.project.check import upload_notes
+from coe.project.check import serving_notes
 from coe.project.file import ProjectFile, ServiceSettings
 from coe.project.promise import Promise
-from coe.project.what_if import outlook
+from coe.project.what_if import comparison
+from coe.project.what_if.comparison import title_of
 from coe.project.what_if.edits import edited, naming_what_if
 from coe.project.what_if.machines import edit_machines
-from coe.project.what_if.titles import title_of
 from tests.support import factories
 
 T4, L4 = "aws/g4dn.xlarge", "aws/g6.xlarge"
@@ -307,7 +307,7 @@ def test_drawn_rows_vary_as_much_as_a_new_sample_differs_from_the_known_one():
 
 @pytest.mark.slow
 def test_the_table_the_json_and_the_page_have_the_same_rows(folder, tmp_path, capsys, monkeypatch):
-    monkeypatch.setattr(outlook, "REHEARSALS", 4)
+    monkeypatch.setattr(comparison, "REHEARSALS", 4)
     what_ifs = ("cascade=null", "load=2x & L4=0.50", "p99=1 ms", "cascade=[small]")
     lines = compare(capsys, folder, *what_ifs, options=["--html", str(tmp_path / "options.html")]).splitlines()
     rows = json.loads(compare(capsys, folder, *what_ifs, options=["--json"]))
@@ -347,7 +347,7 @@ def test_half_the_load_is_not_called_the_cheapest(folder, capsys):
 
 @pytest.mark.slow
 def test_an_unchanged_cascade_keeps_its_figures_under_another_limit(folder, capsys, monkeypatch):
-    monkeypatch.setattr(outlook, "REHEARSALS", 2)
+    monkeypatch.setattr(comparison, "REHEARSALS", 2)
 
     now, looser = json.loads(compare(capsys, folder, "accuracy=5%", options=["--json"]))
 
@@ -409,7 +409,7 @@ def test_a_cascade_that_fails_its_test_opens_without_a_saving(tmp_path):
 def test_the_check_warns_of_the_upload_limit(folder, monkeypatch):
     assert "upload_too_large" not in [note.code for note in coe.open(folder).check().notes]
 
-    monkeypatch.setattr(upload_notes, "MAX_BYTES", 100)
+    monkeypatch.setattr(serving_notes, "MAX_BYTES", 100)
     assert "upload_too_large" in [note.code for note in coe.open(folder).check().notes]
 
 

@@ -109,7 +109,7 @@ HEAVY = {
     "scipy.optimize": (
         "coe/members/checks/label_order.py",
         "coe/placement/solver/linear_model.py",
-        "coe/project/load/subtotals.py",
+        "coe/project/load/summing.py",
     ),
     "typer": ("coe/cli/",),
     "sklearn": (

@@ -9,8 +9,10 @@ Its text fits one screen: the summary, the facts to verify, the warnings and the
 
 from __future__ import annotations
 
+import base64
 from collections.abc import Iterator
 from dataclasses import asdict, dataclass
+from html import escape
 from typing import Any
 
 from coe.cost.money import against_cheapest_single, dollars, monthly, usd_range
@@ -27,6 +29,7 @@ from coe.ledger.report.views.month import (
     node_ranges,
 )
 from coe.ledger.report.views.summary_text import cost_table, summary_lines, tier_table
+from coe.placement.plan_plot import plan_plot
 from coe.project.check.accuracy_text import (
     accuracy_sentence,
     budget_sentences,
@@ -41,7 +44,6 @@ from coe.project.check.note_list import (
     load_balancer_notes,
     passed_over_notes,
 )
-from coe.project.check.notebook_view import check_html
 from coe.project.check.outage_text import outages_as_dicts
 from coe.project.check.owned_gpus import headline, owned_fleet_lines
 from coe.project.check.paid_notes import paid_capacity_line
@@ -407,3 +409,13 @@ def _join_paragraphs(*paragraphs: list[str]) -> str:
     """Join lists of lines with a blank line between them. Empty lines and lists are omitted."""
     texts = ("\n".join(filter(None, lines)) for lines in paragraphs)
     return "\n\n".join(filter(None, texts))
+
+
+def check_html(text: str, plan: Plan) -> str:
+    """Return the result's text with its table of tiers, and the plot of its plan."""
+    # Inside an image, the plot's styles cannot affect the notebook. The classes keep MathJax away from dollar signs.
+    plot = base64.b64encode(plan_plot(plan).encode()).decode()
+    return (
+        f'<pre class="tex2jax_ignore mathjax_ignore" style="white-space: pre-wrap">{escape(text)}</pre>'
+        f'<img alt="Placement and node cost" style="max-width: 100%" src="data:image/svg+xml;base64,{plot}">'
+    )

@@ -6,6 +6,7 @@
 from __future__ import annotations
 
 from collections.abc import Iterator
+from contextlib import suppress
 from dataclasses import replace
 
 from coe.cascade.certify import CERTIFICATION_SPLIT
@@ -13,20 +14,17 @@ from coe.cascade.counts import reference_answers
 from coe.cascade.evaluate import recall_by_class, route
 from coe.cascade.search import SPLIT as SEARCHED
 from coe.cost.money import against_cheapest_single, against_single, dollars, monthly
-from coe.errors import Infeasible
+from coe.errors import CoeError, Command, Infeasible
 from coe.placement.request import PlanRequest
 from coe.placement.schedule import schedule
 from coe.placement.solver.cpu_time import planned_cpu_time
 from coe.project.check.bottlenecks import bottleneck_notes, zone_warnings
 from coe.project.check.cheaper_model import CheaperModel
-from coe.project.check.cheaper_options import is_on_cheapest_node, searched_cascade_notes
 from coe.project.check.daily_peak import daily_peak_notes
 from coe.project.check.fleet_notes import fleet_notes, late_replica_notes, solver_notes, standby_notes
 from coe.project.check.gain_notes import gain_notes
-from coe.project.check.http_path_notes import http_path_notes
 from coe.project.check.image_notes import image_notes
 from coe.project.check.instance_notes import find_cheaper_types, int8_notes
-from coe.project.check.loading_memory import loading_notes
 from coe.project.check.more_rows import more_rows_note
 from coe.project.check.owned_gpus import find_owned_fleet
 from coe.project.check.paid_notes import paid_key_notes
@@ -35,9 +33,9 @@ from coe.project.check.recall_text import plan_recall_losses
 from coe.project.check.replanning import replanning_notes
 from coe.project.check.result import Check, LabeledAccuracy
 from coe.project.check.scaling_notes import ceiling_line, ceiling_notes, cold_start_notes
+from coe.project.check.serving_notes import http_path_notes, loading_notes, upload_notes
 from coe.project.check.simpler_option import find_simpler_option
 from coe.project.check.timing_notes import timing_notes
-from coe.project.check.upload_notes import upload_notes
 from coe.project.folder import ProjectFolder
 from coe.project.keys.clients import check_moderation, client_notes
 from coe.project.keys.monitoring import audit_forecast, audits_of, monitoring_line
@@ -50,10 +48,13 @@ from coe.project.stages.long_texts import certified_length_notes, window_limit_n
 from coe.project.stages.not_certified import NotCertified
 from coe.project.stages.pipeline import Stages
 from coe.project.stages.stored_advice import stored_advice, stored_notes
-from coe.project.what_if.variant import Variant
+from coe.project.what_if.variant import Variant, variant_of
 from coe.types import Plan
 from coe.types.notes import Note, with_code
 from coe.types.plans import nodes_for_routers
+
+MIN_SAVING = 0.2
+"""The share of the monthly cost that such an option must save."""
 
 
 def check_project(project: ProjectFolder, stages: Stages, load: Load, *, is_brief: bool = False) -> Check:
@@ -259,3 +260,46 @@ def _reference_price(request: PlanRequest) -> str:
         conflict = "; ".join(error.conflict)
         return f"The reference, {reference}, has no price, because no plan for it satisfies {conflict}."
     return f"The reference, {reference}, would cost {dollars(usd)} a month alone."
+
+
+def is_on_cheapest_node(plan: Plan, request: PlanRequest) -> bool:
+    """Return whether a plan costs no more than one node of the cheapest type, so that nothing can cost less."""
+    prices = [offer.usd_per_hour for offer in request.prices.offers if not offer.for_routers]
+    return plan.stats.mistakes_usd is None and plan.cost.usd_per_hour_allocation <= min(prices, default=0.0)
+
+
+def searched_cascade_notes(
+    project: ProjectFolder, stages: Stages, plan: Plan, request: PlanRequest, usd_to_beat: float
+) -> list[Note]:
+    """Name the cascade that the search would find in place of a written one. This spends no error budget.
+
+    Args:
+        project: The project.
+        stages: Its stages.
+        plan: Its plan.
+        request: The request for that plan.
+        usd_to_beat: The monthly cost of the written cascade's cheapest placement, or of its baseline if it has failed.
+    """
+    is_open = len(request.pool.members) > 1 and not (plan.workload.seeks_accuracy or request.is_hypothetical)
+    if not project.file.cascade or not is_open or is_on_cheapest_node(plan, request):
+        return []
+
+    keys = ["cascade", "placement"] if project.file.placement else ["cascade"]
+
+    def search() -> Iterator[Note]:
+        with suppress(CoeError), variant_of(project, stages, dict.fromkeys(keys)) as variant:
+            searched = schedule(variant.stages.plans.request(variant.cascades).for_price_only())
+            usd = monthly(searched).usd
+            if usd > (1 - MIN_SAVING) * usd_to_beat:
+                return
+
+            status = "not yet certified" if variant.is_forecast else "certified"
+            compare = Command("plan", "--what-if", *(f"{key}=null" for key in keys))
+            yield Note(
+                "cheaper_option",
+                f"A searched cascade would cost about {dollars(usd)} ({status}): {compare}",
+                saved_usd=monthly(plan).usd - usd,
+            )
+
+    settings = project.file.model_dump_json(include={"most_tiers", "escalate_on"})
+    return stored_notes(project, "searched", request, search, stages.predictions.table(), settings, usd_to_beat)

@@ -14,14 +14,14 @@ from pathlib import Path
 from typing import NamedTuple
 
 import numpy as np
+import scipy  # It imports its subpackages on first use.
 
 from coe.errors import InvalidInput, Problem
 from coe.io.data.label_column import words
 from coe.project.load.exports import ALL_SERIES, Series
 from coe.project.load.intervals import Intervals
 from coe.project.load.settings import LoadSettings
-from coe.project.load.subtotals import find_subtotals
-from coe.types import FloatArray
+from coe.types import BoolArray, FloatArray
 
 TOLERANCE = 0.01
 """Dashboards round their values to three digits."""
@@ -41,6 +41,14 @@ _END_LABELS = {
 """The labels with which Istio, Linkerd and OpenTelemetry tell a request's receiver from its sender."""
 _TOTAL_WORDS = {"total", "all", "sum", "overall"}
 _NEUTRAL_WORDS = {"grand", "requests", "queries", "req", "rps", "qps", "rpm", "per", "s", "second", "minute", "count"}
+
+SUBTOTAL_TOLERANCE = 0.004
+"""The relative root-mean-square error of a sum whose values are rounded to three digits."""
+MAX_NOISE_SHARE = 0.25
+"""A subtotal must also match far better than independent requests of the same mean load would."""
+MAX_PART_SHARE = 0.98
+"""A series that is nearly equal to one other is its peer, and not the sum of that and some small ones."""
+MAX_ENUMERATED = 12
 
 
 class Part(NamedTuple):
@@ -270,3 +278,37 @@ def _remedy(kept: Sequence[Part], parts: Sequence[Part], settings: LoadSettings)
     if set(kept_titles) == {part.series.title for part in parts}:  # `series` cannot choose between equal names
         return "remove one of them from the file"
     return f"write {settings.line_with(series=kept_titles)}"
+
+
+def find_subtotals(requests: FloatArray) -> dict[int, list[int]]:
+    """Return the indices of the parts of each subtotal, by its own index. `requests` has shape (series, bins)."""
+    totals = requests.sum(axis=1)
+
+    subtotals = {}
+    for index, target in enumerate(requests):
+        smaller = np.flatnonzero((totals > 0) & (totals < MAX_PART_SHARE * totals[index]))
+        if len(smaller) < 2:
+            continue
+
+        parts = smaller[_closest_subset(requests[smaller], target)]
+        error = np.linalg.norm(requests[parts].sum(axis=0) - target)
+        poisson_noise = np.sqrt(2 * totals[index])
+        if error <= min(SUBTOTAL_TOLERANCE * np.linalg.norm(target), MAX_NOISE_SHARE * poisson_noise):
+            subtotals[index] = parts.tolist()
+    return subtotals
+
+
+def _closest_subset(candidates: FloatArray, target: FloatArray) -> BoolArray:
+    """Return which candidates add up most closely to the target.
+
+    Least squares is exact only if each series has fluctuations of its own, so a few candidates are enumerated instead.
+    """
+    count = len(candidates)
+    if count > MAX_ENUMERATED:
+        weights, _ = scipy.optimize.nnls(candidates.T, target, maxiter=100 * count)
+        return np.asarray(weights > 0.5)
+
+    # The bits of the numbers below 2^count give all subsets, with shape (subsets, candidates).
+    subsets = (np.arange(2**count)[:, None] >> np.arange(count)) & 1
+    errors = np.linalg.norm(subsets @ candidates - target, axis=1)
+    return np.asarray(subsets[errors.argmin()] == 1)

@@ -2,17 +2,19 @@
 
 from __future__ import annotations
 
-from collections.abc import Sequence
+from collections.abc import Iterator, Sequence
 from contextlib import suppress
 from dataclasses import dataclass, replace
 from functools import partial
 
 from coe.cascade.accuracy_bounds import most_accurate_first
 from coe.cascade.answer_profile import answer_profile
+from coe.cost.machines import gpus_here, is_here
 from coe.cost.money import EXPLICIT_CASCADE, dollars, monthly
 from coe.errors import Command, Infeasible
 from coe.io.data.column_examples import with_public_examples
 from coe.io.storage import files
+from coe.members.devices import local_hardware
 from coe.placement.api import validate_certificates, validate_members
 from coe.placement.assumptions import Assumptions
 from coe.placement.automatic_target import (
@@ -33,6 +35,7 @@ from coe.placement.reach_evidence import current_reaches
 from coe.placement.request import SPLIT, PlanRequest
 from coe.placement.schedule import PINNED_UTILIZATIONS, peak_plan, schedule
 from coe.project.cache import RESULTS, digest, file_digest
+from coe.project.file import ProjectFile
 from coe.project.folder import ProjectFolder, location, showing
 from coe.project.keys.placement_key import parse_placement
 from coe.project.kind import Load
@@ -40,7 +43,6 @@ from coe.project.offers import account_of, is_cluster
 from coe.project.progress import UnevenStep
 from coe.project.stages.cascades import Cascades
 from coe.project.stages.distillation import Distillation
-from coe.project.stages.missing_gpus import missing_gpu_conflicts
 from coe.project.stages.observations import stored_observations
 from coe.project.stages.predictions import Predictions
 from coe.project.stages.pricing import PROFILES_FILE, Pricing
@@ -54,6 +56,7 @@ from coe.project.stages.stored_advice import (
 from coe.project.stages.stored_baseline import store_baseline_inputs
 from coe.project.stages.stored_simulations import reusing_simulations
 from coe.project.stages.timings import HALF_PROFILES_FILE, Timings
+from coe.project.stages.unused_gpus import hidden_gpus, how_to_time
 from coe.types import Cascade, Plan, Pool, Prices
 from coe.types.observations import Observations, ObservedReach
 
@@ -414,3 +417,30 @@ class Plans:
         if plan is None:
             return []
         return [f"no `placement`: {dollars(monthly(plan).usd)} a month; {Command('plan', '--yaml')} then shows it"]
+
+
+def missing_gpu_conflicts(file: ProjectFile, pricing: Pricing, timings: Timings) -> Iterator[str]:
+    """Name the GPUs that `timings` expects in vain, and those of this machine that are hidden or have no timing."""
+    members = pricing.gpu_capable_members()
+    if not members:
+        return
+
+    for note in timings.node_profiles().ignored_entry_notes():
+        if isinstance(note, str):  # the others are about spare timings
+            yield note.rstrip(".")
+
+    if not is_here(file.machines):
+        return
+
+    hidden = list(hidden_gpus())
+    for gpu in hidden:
+        yield f"the GPUs of this machine: CUDA_VISIBLE_DEVICES hides {gpu.gpus}"
+
+    detected = gpus_here(file.machines[0], local_hardware.hardware())
+    if not hidden and not local_hardware.listed_gpus() and not detected:
+        yield "`machines: here` has only CPUs, because `nvidia-smi` lists no GPU"
+
+    for group in detected:
+        if group.accelerator not in pricing.hardware.gpus:
+            remedy = how_to_time(members[-1].name, group.accelerator, is_here=True)
+            yield f"no model has a timing on {group.accelerator}, so that GPU stays unused; {remedy}"
