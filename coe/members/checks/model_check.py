@@ -20,6 +20,7 @@ from coe.members.checks import batch_effects, library_answers, preflight
 from coe.members.checks.class_agreement import check_class_order
 from coe.members.checks.columns import load_for_rows
 from coe.members.checks.evidence import MIN_LABELS, Evidence
+from coe.members.checks.file_sample import FileSample, file_sample
 from coe.members.checks.label_order import check_label_order
 from coe.members.checks.output_changes import count_labels
 from coe.members.checks.records import ModelTest
@@ -128,22 +129,20 @@ def _test_batches(evidence: Evidence, member: Member) -> list[Note]:
     return []
 
 
-def _library_sample(evidence: Evidence, members: Iterable[Member]) -> library_answers.FileSample:
+def _library_sample(evidence: Evidence, members: Iterable[Member]) -> FileSample:
     """Return rows with true labels if there are enough, or else with the reference model's answers."""
     rows = evidence.rows
     if _has_labels(evidence):
-        return library_answers.file_sample(evidence.file, rows.rows(rows.y >= 0))
+        return file_sample(evidence.file, rows.rows(rows.y >= 0))
 
     # A scoring job goes on although a model fails on some rows.
     is_usable = np.all([evidence.answers(member.name) != MISSING_VOTE for member in members], axis=0)
     labels = evidence.labels if evidence.reference is None else evidence.answers(evidence.reference)
     rows = replace(rows.rows(evidence.positions[is_usable]), y=labels[is_usable])
-    return library_answers.file_sample(evidence.file, rows)
+    return file_sample(evidence.file, rows)
 
 
-def _test_library(
-    evidence: Evidence, read_sample: Callable[[], library_answers.FileSample], member: Member
-) -> list[Note]:
+def _test_library(evidence: Evidence, read_sample: Callable[[], FileSample], member: Member) -> list[Note]:
     sample = read_sample()
     if not len(sample.x):
         return []
