@@ -20,9 +20,9 @@ With --groups, the rows come in groups of equal and unequal sizes: see `benchmar
 `disagreement, cross-validated` trains a student on each resample, and --folds runs only that: see
 `benchmarks.classifiers.coverage_folds`.
 
-With --defaults, the rows repeat, share IDs or drift: see `benchmarks.classifiers.coverage_defaults`.
+With --defaults, the rows repeat, share IDs or drift: see `tests.support.classifiers.coverage_defaults`.
 
-With --peaks, the certificates are those of `at_peak`: see `benchmarks.classifiers.coverage_peaks`.
+With --peaks, the certificates are those of `at_peak`: see `tests.support.classifiers.coverage_peaks`.
 """
 
 from __future__ import annotations
@@ -35,12 +35,9 @@ from typing import get_args
 
 import numpy as np
 
-from benchmarks.classifiers.coverage_defaults import covered_under_defaults
 from benchmarks.classifiers.coverage_edits import wrong_histories
 from benchmarks.classifiers.coverage_folds import ROWS, Kind, wrong_certificates
 from benchmarks.classifiers.coverage_groups import covered_with_groups
-from benchmarks.classifiers.coverage_peaks import EPSILON as PEAK_CLAIMS
-from benchmarks.classifiers.coverage_peaks import wrong_peak_certificates
 from benchmarks.classifiers.coverage_reduced import covered_without_voters
 from benchmarks.figures import publish
 from coe.cascade.certify import initial_levels
@@ -52,6 +49,9 @@ from coe.types import Cascade, Claim
 from coe.types.tables import PredictionTable
 from tests.support import factories
 from tests.support.calibration import threshold_path
+from tests.support.classifiers.coverage_defaults import covered_under_defaults
+from tests.support.classifiers.coverage_peaks import EPSILON as PEAK_CLAIMS
+from tests.support.classifiers.coverage_peaks import wrong_peak_certificates
 
 DELTA = 0.05
 EPSILON: dict[Claim, float] = {"excess": 0.02, "loss": 0.03, "disagreement": 0.05}

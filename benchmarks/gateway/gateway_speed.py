@@ -16,15 +16,13 @@ import json
 import math
 import os
 import secrets
-import signal
-import socket
 import statistics
 import subprocess
 import sys
 import tempfile
 import time
 from collections.abc import Iterator, Mapping
-from contextlib import ExitStack, contextmanager, suppress
+from contextlib import ExitStack
 from dataclasses import dataclass, field
 from itertools import repeat
 from pathlib import Path
@@ -37,6 +35,7 @@ from benchmarks.closed_loop import closed_loop
 from coe.io.web.http_client import HttpConnectionPool
 from coe.io.web.load import Post
 from coe.serving.cluster.local_cluster import free_port
+from tests.support.gateway.processes import running
 
 CLIENTS = (1, 32, 128)
 ROUNDS = 3
@@ -203,27 +202,6 @@ def _portkey(stack: ExitStack, folder: Path, at: str) -> Target:
     process = stack.enter_context(running(["node", str(program), f"--port={port}", "--headless"], port))
     headers = {"x-portkey-provider": "openai", "x-portkey-custom-host": at}
     return Target("Portkey's gateway, forwarded", port, process, "x", PROSE, headers)
-
-
-@contextmanager
-def running(
-    command: list[str], port: int, environment: Mapping[str, str] | None = None, within_s: float = 240.0
-) -> Iterator[subprocess.Popen[bytes]]:
-    """A server in a process of its own, once it listens."""
-    with subprocess.Popen(command, env=environment, start_new_session=True, stdout=subprocess.DEVNULL) as process:
-        try:
-            deadline_s = time.monotonic() + within_s
-            while True:
-                with socket.socket() as probe:
-                    if probe.connect_ex(("127.0.0.1", port)) == 0:
-                        break
-                if process.poll() is not None or time.monotonic() > deadline_s:
-                    raise SystemExit(f"{command[0]} did not start listening; see its output above")
-                time.sleep(0.1)
-            yield process
-        finally:
-            with suppress(ProcessLookupError):  # it may have ended by itself
-                os.killpg(process.pid, signal.SIGKILL)
 
 
 async def _first_token_ms(target: Target) -> float:

@@ -31,11 +31,11 @@ from benchmarks.gateway.facts import facts
 from benchmarks.gateway.gateway_speed import speed
 from benchmarks.gateway.recorded_replies import SUBSET, read_sets
 from benchmarks.gateway.route_replay import Row, replay
-from benchmarks.gateway.simulated_route import route_saves_after
 from coe.cascade.evaluate import accuracy_interval
 from coe.gateway.routes.proof import Proof, Tally
 from coe.gateway.routes.transitions import EVALUATION_INTERVAL
 from coe.gateway.routes.verdict import audit_share
+from tests.support.gateway.simulated_route import route_saves_after
 
 SEED = 7
 

@@ -21,8 +21,6 @@ import numpy as np
 from scipy.stats import beta
 
 from benchmarks.figures import publish, save
-from benchmarks.planning.llm_speed import size_of
-from benchmarks.planning.melange import melange_usd_per_hour
 from coe.cli.console import quiet_solver
 from coe.cost import machines
 from coe.errors import Infeasible
@@ -39,6 +37,8 @@ from coe.placement.simulator.arrivals import summary
 from coe.project.traces import read_trace
 from coe.types import BoolArray, Workload
 from coe.types.servers import ServedModel
+from tests.support.planning.llm_speed import size_of
+from tests.support.planning.melange import melange_usd_per_hour
 
 MODELS = {
     "llama": ("meta-llama/Llama-3.1-8B-Instruct", "Meta-Llama-3.1-8B-Instruct"),

@@ -28,9 +28,7 @@ from typing import Any
 import numpy as np
 
 from benchmarks.figures import publish
-from benchmarks.planning import exhaustive_placement
 from benchmarks.planning.hardware import Hardware, hardware, imagenet_throughputs, profile
-from benchmarks.planning.melange import melange_usd_per_hour
 from coe.cli.console import quiet_solver
 from coe.placement.solver import branch_and_bound
 from coe.placement.solver.check import check, price
@@ -41,6 +39,8 @@ from coe.placement.solver.packing import on_cheapest_nodes
 from coe.placement.solver.problem import PlacementProblem, Solution, build_problem
 from coe.types import Cascade, CascadeStats, Prices, Profiles, Tier, TokenLengths, TokenRate, Workload
 from tests.placement.solver.random_problems import random_problem, with_markets_and_sites
+from tests.support.planning import exhaustive_placement
+from tests.support.planning.melange import melange_usd_per_hour
 
 PARTS = ("exact", "melange", "ways", "scale")
 EXACT, MELANGE, WAYS, SCALE, CANDIDATES = 500, 200, 200, 10, 50

@@ -45,8 +45,7 @@ from starlette.types import Receive, Scope, Send
 
 from benchmarks.closed_loop import closed_loop
 from benchmarks.figures import publish
-from benchmarks.service import serving
-from benchmarks.service.serving_apps import MAX_PER_BATCH, first_tier
+from benchmarks.service.serving_apps import first_tier
 from coe.io.web.load import Post, open_loop
 from coe.io.web.web_server import ALLOCATIONS
 from coe.members.profiling.stopwatch import core_speed
@@ -63,6 +62,8 @@ from coe.serving.router_config import RouterSettings
 from coe.serving.surroundings import ModelAccess
 from coe.serving.transport import Address, ReplicaConnection
 from coe.types import Access, Placement, Plan
+from tests.support.service.synthetic_model import MAX_PER_BATCH
+from tests.support.service.synthetic_plan import NUMBERS, OPTIONS, PAYLOAD, plan_of, requests_of
 
 HERE = "127.0.0.1"
 CLIENTS = 64
@@ -127,7 +128,7 @@ class RouterSetup:
     """Routers behind one proxy."""
 
     batch_size: int = MAX_PER_BATCH
-    body: str = serving.PAYLOAD
+    body: str = PAYLOAD
     without: str = ""
     """A part that the libraries replace."""
     routers: int = 1
@@ -137,12 +138,12 @@ class RouterSetup:
     @property
     def plan(self) -> Plan:
         """The plan that they serve."""
-        plan = serving.plan_of(serving.NUMBERS[self.body], batch_size=self.batch_size)
+        plan = plan_of(NUMBERS[self.body], batch_size=self.batch_size)
         return plan.model_copy(update={"router": plan.router.model_copy(update={"replicas": self.routers})})
 
     def requests(self) -> list[Post]:
         """Return the requests that the clients send in turn."""
-        return serving.requests_of(self.body)
+        return requests_of(self.body)
 
 
 class Turn(NamedTuple):
@@ -238,7 +239,7 @@ def _by_load(turns: int, seconds: float, rate_per_s: float) -> Iterator[dict[str
 def _by_body(turns: int, seconds: float) -> Iterator[dict[str, Any]]:
     """Microseconds of all processes for a query."""
     servers: dict[str, Server] = {"echo": _echo, "reader": _reader, "coe": _router}
-    for body in serving.NUMBERS:
+    for body in NUMBERS:
         with ExitStack() as stack:
             measures = [stack.enter_context(started(RouterSetup(body=body), server)) for server in servers.values()]
             found = zip(servers, in_turns(measures, turns, seconds, CLIENTS // 2), strict=True)
@@ -340,7 +341,7 @@ def _replicas(pipe: Connection) -> None:
                 first_tier(np.ones(len(batch)) if holds_files(batch) else batch, number), 0.0
             )
 
-        servers = {name: ReplicaServer(name, HERE, lambda n=n: of(n)) for name, n in serving.OPTIONS.items()}  # type: ignore[misc]
+        servers = {name: ReplicaServer(name, HERE, lambda n=n: of(n)) for name, n in OPTIONS.items()}  # type: ignore[misc]
         pipe.send({name: await server.address(HERE) for name, server in servers.items()})
         await asyncio.Event().wait()
 

@@ -7,7 +7,6 @@ import asyncio
 import socket
 import subprocess
 import sys
-import time
 from typing import Any
 
 import numpy as np
@@ -17,26 +16,7 @@ from ray.serve import Application
 from ray.serve.handle import DeploymentHandle
 
 from coe.serving.http.number_arrays import loads
-
-CLASSES = 10
-MAX_PER_BATCH = 64
-"""For the composition and for `coe`."""
-ESCALATED = 0.3
-"""This part of the items divides the first tier."""
-
-
-def first_tier(
-    batch: np.ndarray | list[dict[str, float]], member: int = 0, seconds_per_item: float = 0.0
-) -> np.ndarray:
-    """Probabilities of a member that agrees with its peers about seven items of ten; it may take its time."""
-    if seconds_per_item:
-        time.sleep(seconds_per_item * len(batch))
-    if isinstance(batch, list) and isinstance(batch[0], dict):  # rows of a table
-        batch = np.array([row["column_0"] for row in batch])
-    value = np.asarray(batch).reshape(len(batch), -1)[:, 0].astype(np.float64)
-    answer = (value * 1000).astype(np.int64) % CLASSES
-    answer = np.where(value < ESCALATED, (answer + member) % CLASSES, answer)
-    return np.eye(CLASSES, dtype=np.float32)[answer]
+from tests.support.service.synthetic_model import ESCALATED, MAX_PER_BATCH, first_tier
 
 
 def last_tier(batch: np.ndarray) -> np.ndarray:

@@ -3,7 +3,6 @@
 import numpy as np
 import pytest
 
-from benchmarks.classifiers.coverage_peaks import wrong_peak_certificates
 from coe.cascade.borderline import (
     Rung,
     affordable_credit,
@@ -20,6 +19,7 @@ from coe.errors import Stale
 from coe.types import Looks
 from coe.types.loads import LoadCurve
 from tests.support import factories
+from tests.support.classifiers.coverage_peaks import wrong_peak_certificates
 
 TABLE = factories.table(n=16_000, members=("middle", "large"))
 SAMPLE = TABLE.split("certification")

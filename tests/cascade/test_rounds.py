@@ -8,8 +8,8 @@ import numpy as np
 import pytest
 from scipy.stats import binomtest
 
-from benchmarks.classifiers.coverage_rounds import DELTA, Traffic, simulate, wrong_share
 from coe.cascade.rounds import OWN_ROWS_S, AnsweredRows, Cost, History, is_refuted, reason_to_replace
+from tests.support.classifiers.retraining_rounds import DELTA, Traffic, simulate, wrong_share
 
 
 def own_rows(traffic: Traffic, count: int) -> AnsweredRows:

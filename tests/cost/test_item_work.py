@@ -9,7 +9,6 @@ import numpy as np
 import pytest
 
 import coe
-from benchmarks.simulator.reference_engine import Engine
 from coe.cascade.evaluate import route
 from coe.cost.capacity import MAX_BATCH_WORK, service_s
 from coe.cost.item_work import audited_work, batch_times_s, relative_work, with_work
@@ -25,6 +24,7 @@ from coe.types.records import BatchRun
 from coe.types.sizes import ItemSizes, RelativeWork, SizeCurve, WorkBySize
 from tests.support import factories, plan_case
 from tests.support.core_case import Service, items, placement, running
+from tests.support.planning.reference_engine import Engine
 
 CASCADE = Cascade(tiers=(Tier(members=("small",), rule="score", threshold=0.6), Tier(members=("large",))))
 PROPORTIONAL = SizeCurve(sizes=(10, 1000), work=(0.01, 1))

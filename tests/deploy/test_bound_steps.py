@@ -7,7 +7,6 @@ from dataclasses import replace
 import pytest
 from ray import serve
 
-from benchmarks.service.updates.model import RayModel
 from coe.deploy import bound_updates, rolling_update
 from coe.deploy.blueprint import Blueprint
 from coe.errors import Unavailable
@@ -16,6 +15,7 @@ from coe.serving.app import CascadeArgs
 from coe.serving.cluster.nodes import AnyNode, Node
 from coe.serving.cluster.private_api import build_app
 from tests.support.fleet_case import aws_plan
+from tests.support.service.rollout_model import RayModel
 
 PLAN = aws_plan()
 NAMES = [placement.deployment for placement in PLAN.placements]

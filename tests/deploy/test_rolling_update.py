@@ -13,9 +13,6 @@ import yaml
 from ray.serve._private.build_app import BuiltApplication
 
 import coe
-from benchmarks.service.updates.model import UNITS, RayModel, UpdateHangs
-from benchmarks.service.updates.outcomes import simulate
-from benchmarks.service.updates.pairs import drawn_pair
 from coe.deploy import rolling_update, step_watch
 from coe.deploy.build import serve_config
 from coe.deploy.manifests.kuberay import ray_service
@@ -35,6 +32,9 @@ from coe.serving.scaling_policy import ROUTER
 from coe.types import Access, Plan, Scaling
 from tests.project.gateway_case import project
 from tests.support.fleet_case import aws_plan
+from tests.support.service.rollout_model import UNITS, RayModel, UpdateHangs
+from tests.support.service.update_outcomes import simulate
+from tests.support.service.update_pairs import drawn_pair
 
 pytestmark = pytest.mark.slow
 

@@ -7,7 +7,6 @@ from unittest import mock
 
 import pytest
 
-from benchmarks.service.disturbances.virtual import with_workload
 from coe.errors import Stale
 from coe.members.code import check_unchanged
 from coe.serving.cluster import smoke_check
@@ -15,6 +14,7 @@ from coe.serving.cluster.service import _reason
 from coe.serving.cluster.smoke_check import exception_in
 from coe.types import Member
 from tests.serving.test_hosted import planned
+from tests.support.service.disturbances import with_workload
 
 TRACEBACK = """\x1b[36mray::ServeReplica:shop:small@here.handle_request()\x1b[39m (pid=77, ip=127.0.0.1)
   File "/srv/records.py", line 2, in <listcomp>

@@ -17,8 +17,6 @@ import numpy as np
 import pytest
 import yaml
 
-from benchmarks.datasets.banking77 import BANKING77
-from benchmarks.datasets.download import GITHUB
 from coe.api import Project
 from coe.gateway.gateway import Gateway
 from coe.gateway.project.config import gateway_config
@@ -67,11 +65,6 @@ def test_an_example_without_its_data_says_so_in_one_line(
     told = capsys.readouterr().err
     remedy = f"make bench-data ONLY=text_banking77 DATA={tmp_path}"
     assert told == f"{tmp_path / 'text_banking77'} does not exist; in the checkout, run: {remedy}\n"
-
-
-def test_the_hub_example_downloads_the_pinned_questions() -> None:
-    url = f"{GITHUB}/{BANKING77.name}/{BANKING77.commit}/banking_data/test.csv"
-    assert f"curl -fO {url}\n" in (EXAMPLES / "hub" / "README.md").read_text()
 
 
 @pytest.mark.network

@@ -7,8 +7,8 @@ from sklearn.linear_model import LogisticRegression
 from sklearn.pipeline import make_pipeline
 from sklearn.preprocessing import FunctionTransformer, StandardScaler
 
-from benchmarks.classifiers.coverage_defaults import covered_under_defaults
 from coe import CascadeClassifier
+from tests.support.classifiers.coverage_defaults import covered_under_defaults
 
 X = np.random.default_rng(0).normal(3, 1, size=(2000, 2))
 Y = X[:, 0] > 3

@@ -27,7 +27,6 @@ import openai
 import pytest
 from openai import OpenAI
 
-from benchmarks.gateway.gateway_speed import running
 from coe.gateway.accounting.retention import states_in
 from coe.gateway.config import GatewayConfig, read_config
 from coe.gateway.routes.state import RouteState
@@ -37,6 +36,7 @@ from tests.gateway.gateway_case import ANSWERS, SUM, config, ledger
 from tests.gateway.provider_case import Provider
 from tests.gateway.provider_case import running as in_thread
 from tests.gateway.redis_case import SERVER, redis
+from tests.support.gateway.processes import running
 
 pytestmark = pytest.mark.slow
 

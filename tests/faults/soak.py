@@ -24,7 +24,6 @@ from statistics import median
 import numpy as np
 import pytest
 
-from benchmarks.service.serving import NUMBERS, PAYLOAD, fleet, plan_of, requests_of
 from coe.io.web.load import Load, open_loop
 from coe.ledger import LedgerLimits, read_ledger
 from coe.serving.cluster import local_cluster
@@ -32,6 +31,7 @@ from coe.serving.cluster.connection import connect
 from coe.serving.cluster.labels import SERVE_ENV
 from coe.types.records import Answer
 from tests.faults.resources import KINDS, Sample, Watcher, second_half, slope_of
+from tests.support.service.synthetic_plan import NUMBERS, PAYLOAD, fleet, plan_of, requests_of
 
 pytestmark = pytest.mark.serving
 

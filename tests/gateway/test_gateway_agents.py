@@ -12,7 +12,6 @@ import pytest
 from anthropic import Anthropic, NotFoundError
 from openai import AzureOpenAI, OpenAI, PermissionDeniedError
 
-from benchmarks.gateway.caching_provider import CachingProvider, Prompt, Reply
 from coe.gateway.config import read_config
 from coe.gateway.gateway import Gateway
 from coe.gateway.route_handler import STORED_ELSEWHERE
@@ -22,6 +21,7 @@ from tests.gateway.anthropic_case import ASK, CLAUDE, TOOL, calling
 from tests.gateway.gateway_case import CACHING, CHEAP, Case, behind, config, served, wait_until
 from tests.gateway.provider_case import Provider, running
 from tests.gateway.tenants_case import write
+from tests.support.gateway.caching_provider import CachingProvider, Prompt, Reply
 
 pytestmark = pytest.mark.slow
 

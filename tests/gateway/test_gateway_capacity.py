@@ -10,11 +10,11 @@ from http.client import HTTPConnection
 import httpx
 import pytest
 
-from benchmarks.gateway.gateway_speed import running
 from coe.gateway.capacity import Capacity
 from coe.gateway.config import read_config
 from coe.serving.cluster.local_cluster import free_port
 from tests.gateway.process_case import wait_until, write
+from tests.support.gateway.processes import running
 from tests.support.skips import needs_linux
 
 FILES, MOST = 250, 50

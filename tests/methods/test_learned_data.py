@@ -13,9 +13,9 @@ from tests.support.published_data import DATA, needs_data
 
 pytest.importorskip("torch")
 
-from benchmarks.classifiers.learned import Chain, cascade, recorded  # needs torch
 from coe.methods.gate_training import TrainingSettings
 from coe.methods.idk_cascades import neural_gates
+from tests.support.classifiers.imagenet_chain import Chain, cascade, recorded  # needs torch
 
 pytestmark = pytest.mark.slow
 

@@ -7,9 +7,6 @@ from dataclasses import replace
 import numpy as np
 import pytest
 
-from benchmarks.planning.misestimated import QUERIES, Conditions, draw_project
-from benchmarks.planning.replanning import operate
-from benchmarks.planning.shared_results import shared_results
 from benchmarks.planning.small_projects import TABLE
 from coe.cascade.evaluate import route
 from coe.ledger.report.reach import measure_reach
@@ -20,6 +17,9 @@ from coe.placement.timing_evidence import updated_timings
 from coe.types import Cascade, Profiles, Tier
 from coe.types.billing import DAY_S
 from coe.types.observations import Observations, ObservedReach
+from tests.support.planning.misestimated import QUERIES, Conditions, draw_project
+from tests.support.planning.replanning import operate
+from tests.support.planning.shared_results import shared_results
 
 pytestmark = pytest.mark.slow
 

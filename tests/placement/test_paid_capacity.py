@@ -4,7 +4,6 @@ import pytest
 import yaml
 
 import coe
-from benchmarks.planning.check_time import encoder_timings, write_project
 from coe.cost.money import monthly
 from coe.cost.paid_capacity import idle_nodes
 from coe.errors import InvalidInput
@@ -13,6 +12,7 @@ from coe.project.keys.placement_key import plan_as_yaml
 from coe.router.fleet import Fleet, FleetPolicy, Reading
 from coe.router.scaling import node_bounds, replica_bounds, whole_work_per_query_s, work_per_query_s
 from coe.types import Plan, Scaling
+from tests.support.planning.timed_starter import encoder_timings, write_project
 
 pytestmark = pytest.mark.slow
 

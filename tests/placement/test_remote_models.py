@@ -4,14 +4,14 @@ from dataclasses import replace
 
 import pytest
 
-from benchmarks.planning.hard_projects import timed_project
-from benchmarks.planning.mixed_projects import MixedProject, with_either_owner
 from coe.placement.month_search import cheapest_plan
 from coe.placement.simulator.arrivals import poisson, stream
 from coe.placement.simulator.compiled_run import run_compiled
 from coe.placement.simulator.network import external_capacity_per_s
 from coe.placement.simulator.router_run import run_routers
 from coe.types import Link, Prices, Sites
+from tests.support.planning.hard_projects import timed_project
+from tests.support.planning.mixed_projects import MixedProject, with_either_owner
 
 
 def project_of(latency_s=2.0, **fields):

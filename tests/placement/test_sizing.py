@@ -5,7 +5,6 @@ from dataclasses import replace
 import numpy as np
 import pytest
 
-from benchmarks.planning.hard_projects import draw_project, timed_project
 from coe.placement.fleet import cheapest_fleet
 from coe.placement.layouts import Layouts
 from coe.placement.queueing import ReplicaType
@@ -19,6 +18,7 @@ from coe.placement.solver.candidates import build_candidate, is_valid_without_sl
 from coe.placement.solver.pins import Pin
 from coe.project.check.fleet_notes import solver_notes
 from coe.types import BatchTiming
+from tests.support.planning.hard_projects import draw_project, timed_project
 from tests.support.published_data import DATA, needs_data
 
 PROTEUS = "throughput_proteus/aggregate_profiled.csv"

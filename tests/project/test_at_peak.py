@@ -8,12 +8,12 @@ import pytest
 import yaml
 
 import coe
-from benchmarks.planning.peaks import as_rows, write_project
 from coe.cli.main import run
 from coe.cost.money import monthly
 from coe.errors import InvalidInput
 from coe.project.promise import Promise
 from coe.project.stages.error_budget import recorded_attempts
+from tests.support.planning.peak_project import as_rows, write_project
 
 TRACE = {"file": "traffic.csv", "unit": "count", "peak": "700/s"}
 COUNTS = np.tile([*[300.0] * 23, 1000.0], 6)

@@ -6,9 +6,9 @@ import pytest
 import yaml
 
 import coe
-from benchmarks.planning.check_time import write_project
 from coe.cost.money import monthly
 from tests.project.test_defaults import omitted_keys, with_value
+from tests.support.planning.timed_starter import write_project
 
 pytestmark = pytest.mark.slow
 

@@ -3,9 +3,9 @@
 import pytest
 
 import coe
-from benchmarks.planning.check_time import write_project
 from coe.placement.api import validate_certificates
 from coe.project.keys.cascade_key import cascade_entries
+from tests.support.planning.timed_starter import write_project
 
 pytestmark = pytest.mark.slow
 

@@ -3,10 +3,10 @@
 import pytest
 
 import coe
-from benchmarks.planning.check_time import write_project
 from coe.deploy.up.serve_config import write_cluster_files
 from coe.project.check.fleet_notes import solver_notes
 from tests.journeys.commands import run
+from tests.support.planning.timed_starter import write_project
 
 pytestmark = pytest.mark.slow
 

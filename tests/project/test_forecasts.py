@@ -6,7 +6,6 @@ import numpy as np
 import pytest
 
 import coe
-from benchmarks.planning.check_time import write_project
 from coe.cascade import borderline
 from coe.cascade.stand_in_rows import with_stand_in_rows
 from coe.project.stages.cascades import Cascades
@@ -16,6 +15,7 @@ from coe.project.what_if import forecast
 from coe.project.what_if.forecast import WOULD_FAIL, ForecastCascades
 from coe.project.what_if.variant import variant_of
 from tests.project.test_further_attempts import GATED, PROMISE, SETTINGS
+from tests.support.planning.timed_starter import write_project
 
 LOOSE = PROMISE | {"accuracy": "within 8% of large"}
 

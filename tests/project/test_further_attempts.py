@@ -6,7 +6,6 @@ import numpy as np
 import pytest
 
 import coe
-from benchmarks.planning.check_time import write_project
 from coe.cascade import borderline
 from coe.project.stages import peak_thresholds
 from coe.project.stages.error_budget import recorded_attempts
@@ -14,6 +13,7 @@ from coe.project.stages.peak_thresholds import stored_ladder
 from coe.project.what_if.forecast import WOULD_FAIL
 from coe.project.what_if.variant import variant_of
 from coe.types import Looks
+from tests.support.planning.timed_starter import write_project
 
 SETTINGS = {
     "timings": {"small": {"core": {1: "1 ms"}}, "large": {"core": {1: "30 ms"}}},

@@ -5,12 +5,12 @@ from dataclasses import replace
 import pytest
 
 import coe
-from benchmarks.planning.check_time import write_project
 from coe.opening import kind_of
 from coe.placement.placement_options import placement_options, with_fleet_prices
 from coe.project.check.placement_choice import stored_placement_sections
 from coe.project.kind import PlanOptions
 from coe.project.what_if.variant import variant_of
+from tests.support.planning.timed_starter import write_project
 
 pytestmark = pytest.mark.slow
 

@@ -6,9 +6,9 @@ from dataclasses import replace
 import pytest
 
 import coe
-from benchmarks.planning.check_time import write_project
 from coe.cost.money import monthly
 from coe.project.stages import cascades, predictions
+from tests.support.planning.timed_starter import write_project
 
 pytestmark = pytest.mark.slow
 

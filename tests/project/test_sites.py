@@ -190,8 +190,8 @@ class TestPlans:
 @pytest.mark.long
 @pytest.mark.serving
 def test_the_example_on_two_nodes_sends_the_reported_bytes():
-    from benchmarks.service.edge_link import measure
     from tests.faults.slow_link import why_not
+    from tests.support.service.edge_link import measure
 
     if reason := why_not():
         pytest.skip(f"needs a network namespace: {reason}")

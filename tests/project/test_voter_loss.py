@@ -9,8 +9,6 @@ import pytest
 import yaml
 
 import coe
-from benchmarks.service import voter_loss
-from benchmarks.service.voter_loss import LOAD_PER_S, VOTERS
 from coe.ledger import LedgerReader
 from coe.ledger.report.summarise import summarise
 from coe.placement.simulator.virtual_clock import run_virtually
@@ -24,6 +22,8 @@ from coe.serving.router_config import RouterSettings
 from coe.serving.surroundings import ModelAccess
 from coe.types import Scaling
 from coe.types.records import Answer
+from tests.support.service import voter_loss
+from tests.support.service.voter_loss import LOAD_PER_S, VOTERS
 
 pytestmark = pytest.mark.slow
 

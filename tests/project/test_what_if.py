@@ -11,7 +11,6 @@ import pytest
 import yaml
 
 import coe
-from benchmarks.planning.check_time import write_project
 from coe.cascade.stand_in_rows import with_drawn_rows, with_stand_in_rows
 from coe.cli.main import run
 from coe.cost import formatting
@@ -27,6 +26,7 @@ from coe.project.what_if.comparison import title_of
 from coe.project.what_if.edits import edited, naming_what_if
 from coe.project.what_if.machines import edit_machines
 from tests.support import factories
+from tests.support.planning.timed_starter import write_project
 
 T4, L4 = "aws/g4dn.xlarge", "aws/g6.xlarge"
 PROMISE = {"accuracy": "within 2% of large", "p99": "2 s", "load": "120/s"}

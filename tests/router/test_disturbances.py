@@ -8,7 +8,6 @@ from functools import cache
 import numpy as np
 import pytest
 
-from benchmarks.service.disturbances.virtual import TABLE, Disturbance, serve, with_workload
 from coe.ledger.report.summarise import summarise
 from coe.ledger.report.views.text import render_text
 from coe.ledger.summing import Tally
@@ -18,6 +17,7 @@ from coe.types import Cascade, Tier
 from coe.types.causes import Cause, losses
 from tests.support import factories, plan_case
 from tests.support.core_case import Service, placement
+from tests.support.service.disturbances import TABLE, Disturbance, serve, with_workload
 
 SLO_S = 0.5
 STEADY_S = np.arange(0, 10, 1 / 15)

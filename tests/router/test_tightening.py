@@ -5,8 +5,8 @@ from __future__ import annotations
 import numpy as np
 import pytest
 
-from benchmarks.classifiers import drift as benchmark
 from coe.router.tightening import Debt, GateController, excess_bound
+from tests.support.classifiers import drift
 
 
 @pytest.mark.parametrize("distinct_scores", [1, 2, 1000])
@@ -34,10 +34,10 @@ def test_gates_reopen_step_by_step() -> None:
     assert percents == list(range(100, -1, -1))
 
 
-@pytest.mark.parametrize("name", benchmark.ADVERSARIES)
+@pytest.mark.parametrize("name", drift.ADVERSARIES)
 def test_hostile_traffic_stays_within_the_bound(name: str) -> None:
-    adversary = benchmark.ADVERSARIES[name]
-    bound = excess_bound(benchmark.MIN_PROBABILITY, adversary.hidden_audits + 1, delta=0.05)
+    adversary = drift.ADVERSARIES[name]
+    bound = excess_bound(drift.MIN_PROBABILITY, adversary.hidden_audits + 1, delta=0.05)
 
     rng = np.random.default_rng(0)
-    assert sum(benchmark.largest_excess(adversary, rng) > bound for _ in range(20)) <= 1
+    assert sum(drift.largest_excess(adversary, rng) > bound for _ in range(20)) <= 1

@@ -12,8 +12,6 @@ from dataclasses import replace
 import ray
 from ray import serve
 
-from benchmarks.service.updates.outcomes import simulate
-from benchmarks.service.updates.pairs import drawn_pair
 from coe.deploy import rolling_update
 from coe.router.balancing import ROUTER
 from coe.serving.cluster import applications, service
@@ -21,6 +19,8 @@ from coe.serving.cluster.connection import connected
 from coe.serving.cluster.private_api import replica_counts, with_version
 from coe.serving.cluster.private_controller import deployment_replicas
 from tests.serving.service_case import wait_until
+from tests.support.service.update_outcomes import simulate
+from tests.support.service.update_pairs import drawn_pair
 
 MODEL_RUNS = 100
 """Ray may put a replica on any node with room, so the model gets several tries to make the same choices."""

@@ -6,7 +6,6 @@ import time
 from dataclasses import dataclass
 from pathlib import Path
 
-from benchmarks.service.serving import plan_of
 from coe.deploy.build import serve_config
 from coe.ledger import read_ledger
 from coe.types import Cascade, Fleet, Member, Plan, Pool, Scaling, Tier
@@ -15,6 +14,7 @@ from coe.types.tables import PredictionTable
 from tests.serving.conftest import fleet
 from tests.support import factories
 from tests.support.plan_case import place
+from tests.support.service.synthetic_plan import plan_of
 from tests.support.stock_cluster import TIMEOUT_S
 
 

@@ -7,7 +7,6 @@ from types import SimpleNamespace
 import pytest
 import yaml
 
-from benchmarks.service.disturbances.virtual import with_workload
 from coe.io.storage import files
 from coe.serving import app
 from coe.serving.app import CascadeArgs, build
@@ -16,6 +15,7 @@ from coe.serving.cluster.nodes import HEAD, AnyNode, Matching
 from coe.types import Placement, Plan, Scaling
 from coe.types.pool import Column
 from tests.serving import test_hosted
+from tests.support.service.disturbances import with_workload
 
 planned = cache(test_hosted.planned)
 

@@ -14,10 +14,10 @@ import numpy as np
 import pytest
 import yaml
 
-from benchmarks.planning.peaks import MODELS, as_rows, write_project
 from coe.serving.cluster.labels import NODE_TYPE_LABEL
 from coe.serving.cluster.local_cluster import free_port
 from tests.serving.service_case import wait_until
+from tests.support.planning.peak_project import MODELS, as_rows, write_project
 from tests.support.stock_cluster import HTTP_OPTIONS, stock_cluster
 
 pytestmark = [pytest.mark.serving, pytest.mark.long]

@@ -6,12 +6,12 @@ import httpx
 import pytest
 
 import coe
-from benchmarks.planning.check_time import write_project
 from coe.io.storage import files
 from coe.io.web.tokens import new_token, token_entry
 from coe.serving.cluster.local_cluster import free_port
 from coe.serving.scaling_policy import ROUTER
 from coe.types.access import BearerTokens
+from tests.support.planning.timed_starter import write_project
 from tests.support.stock_cluster import HTTP_OPTIONS, LEAN, stock_cluster
 
 pytestmark = [pytest.mark.slow, pytest.mark.serving, pytest.mark.long]

@@ -21,8 +21,8 @@ TEST_FILES = {
     "test-upgrade": (".ci/upgrade/*.py", ""),
     "test-rays": ("tests/serving/on_any_ray.py", ""),
     "test-newest": ("tests/*.py", r"(from|import) ray\b|mark\.serving|fleet_cluster|ray_session"),
-    "test-deferred": ("tests/*.py", r"mark\.(slow|serving|network|system)\b|\bstarter\b|ray_session"),
-    "test-long": ("tests/*.py", r"mark\.long\b"),
+    "test-deferred": ("*tests/*.py", r"mark\.(slow|serving|network|system)\b|\bstarter\b|ray_session"),
+    "test-long": ("*tests/*.py", r"mark\.long\b"),
     "test-life": ("tests/life/many_histories.py", ""),
     "test-faults": ("tests/faults/*.py", ""),
 }
@@ -57,7 +57,7 @@ class Inputs:
 
     def test_files(self, target: str) -> list[str]:
         """Return the files that a target runs."""
-        path_pattern, text_pattern = TEST_FILES.get(target, ("tests/*.py", ""))
+        path_pattern, text_pattern = TEST_FILES.get(target, ("*tests/*.py", ""))
         paths = (path for path in self._entries if fnmatch(path, path_pattern))
         return [path for path in paths if re.search(text_pattern, Path(path).read_text(encoding="utf-8"))]
 

@@ -29,8 +29,7 @@ import psutil
 from ray import serve
 
 from benchmarks.figures import publish
-from benchmarks.service.disturbances.virtual import with_workload
-from benchmarks.service.serving import URL, plan_of, running
+from benchmarks.service.serving import URL, running
 from benchmarks.service.serving_apps import first_tier, last_tier
 from coe.cost.node_room import ROUTER_GIB
 from coe.ledger import plans_in, read_ledger
@@ -38,6 +37,8 @@ from coe.serving.app import CascadeArgs, build
 from coe.serving.cluster.labels import SERVE_ENV
 from coe.serving.cluster.serve_state import deployment_details
 from coe.types.records import Answer
+from tests.support.service.disturbances import with_workload
+from tests.support.service.synthetic_plan import plan_of
 
 MODULE = "benchmarks.service.disturbances.soak"
 NUMBERS = 784

@@ -3,7 +3,7 @@
 A tier's queue sends a batch when it is full and a slot is free, or when its oldest query has waited long enough and a replica is
 idle. A batch ends before the query that would take it beyond its limit of work.
 Every member of the tier is called with the batch; when all have answered, its queries end or join the next tier's queue.
-These are the rules of `coe.router`, implemented a second time. `benchmarks.simulator.reference_engine` is a readable
+These are the rules of `coe.router`, implemented a second time. `tests.support.planning.reference_engine` is a readable
 version; tests compare both it and the router's own code with this one. Every request is one item of a planned size, which
 `coe.router.fair_queue` serves in order of arrival. `coe.placement.simulator.compiled_intake` defers and rejects the
 excess of a full tier.

@@ -9,7 +9,6 @@ from collections import Counter
 import numpy as np
 import pytest
 
-from benchmarks.gateway.simulated_route import route_saves_after
 from coe.gateway.routes.decision import Observation
 from coe.gateway.routes.investment import ADVANCE_REQUESTS, BUDGET_SHARE, LOAN_REQUESTS, PROBE_SHARE
 from coe.gateway.routes.judging import Question
@@ -22,6 +21,7 @@ from coe.gateway.routes.transitions import Change
 from coe.ledger.report.views.text import in_text
 from coe.types import MISSING_VOTE
 from tests.gateway.routes.route_case import NUMBER, only, route, with_system
+from tests.support.gateway.simulated_route import route_saves_after
 
 pytestmark = pytest.mark.slow
 

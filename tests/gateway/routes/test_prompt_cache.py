@@ -7,8 +7,6 @@ from dataclasses import replace
 
 import pytest
 
-from benchmarks.gateway.agents import CHEAP, ROWS, Row, direct_usd, models_of, replay
-from benchmarks.gateway.caching_provider import PATHS, CachingProvider, Json
 from coe.cost.hosted import listed_price
 from coe.cost.tokens import TokenUsage
 from coe.gateway.protocols import anthropic
@@ -20,6 +18,8 @@ from coe.gateway.routes.request_costs import COLD_CACHE
 from coe.gateway.routes.state import RouteState
 from coe.gateway.routes.transitions import Change
 from tests.gateway.routes.route_case import NUMBER, route
+from tests.support.gateway.agents import CHEAP, ROWS, Row, direct_usd, models_of, replay
+from tests.support.gateway.caching_provider import PATHS, CachingProvider, Json
 
 
 class Simulation:

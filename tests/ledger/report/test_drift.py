@@ -7,7 +7,6 @@ import math
 import numpy as np
 import pytest
 
-from benchmarks.classifiers import drift as benchmark
 from coe.cascade.change_detection import ChangeDetector, audits_to_detect
 from coe.ledger.report.sums.audits import Audited, AuditSums, audited_by_hour
 from coe.ledger.report.sums.drift import DriftAlert
@@ -16,6 +15,7 @@ from coe.types.cascades import GroupLosses
 from coe.types.records import Auditing
 from coe.types.sums import AuditWeights
 from tests.support import report_case
+from tests.support.classifiers import drift
 
 CASCADE = report_case.plan().cascade
 SETTINGS = Auditing(0.0, 0.1, 1.0, 0.05, 0.05)
@@ -87,10 +87,10 @@ def test_false_alerts_at_the_limit_are_no_more_frequent_than_stated() -> None:
 @pytest.mark.parametrize("disagreement", [0.04, 0.2])
 def test_forecast_of_the_delay_matches_a_simulation(disagreement: float) -> None:
     rng = np.random.default_rng(0)
-    delays = [next(benchmark.alert_times(DriftAlert([0.0] * 4), disagreement, 10**6, rng)) for _ in range(60)]
+    delays = [next(drift.alert_times(DriftAlert([0.0] * 4), disagreement, 10**6, rng)) for _ in range(60)]
 
-    assert audits_to_detect(disagreement, 0.02, benchmark.EARLY) == pytest.approx(np.mean(delays), rel=0.2)
-    assert audits_to_detect(0.02, 0.02, benchmark.EARLY) == math.inf
+    assert audits_to_detect(disagreement, 0.02, drift.EARLY) == pytest.approx(np.mean(delays), rel=0.2)
+    assert audits_to_detect(0.02, 0.02, drift.EARLY) == math.inf
 
 
 def test_audits_are_weighted_by_the_answers_that_they_stand_for() -> None:

@@ -7,17 +7,6 @@ import re
 import numpy as np
 import pytest
 
-from benchmarks.service.incidents import (
-    A10G,
-    L4,
-    ON_SPOT,
-    SPOT_L4,
-    T4,
-    peak_usd_per_hour,
-    rent_usd,
-    share_in_time,
-    write_project,
-)
 from coe.errors import InvalidInput
 from coe.ledger.report.summarise import summarise
 from coe.placement.simulator.router_run import run_routers
@@ -32,6 +21,17 @@ from coe.serving.cluster_watch import Shortages
 from coe.types import Plan
 from coe.types.records import NodeSpan
 from coe.types.scenarios import Failures, NodeLoss, Scaling, Scenario, Shortage, Slowdown
+from tests.support.service.incidents import (
+    A10G,
+    L4,
+    ON_SPOT,
+    SPOT_L4,
+    T4,
+    peak_usd_per_hour,
+    rent_usd,
+    share_in_time,
+    write_project,
+)
 
 # The benchmark's project at a quarter of its speed, which needs the same three nodes for fewer queries.
 RATE_PER_S = 4

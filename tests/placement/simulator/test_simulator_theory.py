@@ -8,14 +8,14 @@ from dataclasses import replace
 import numpy as np
 import pytest
 
-from benchmarks.simulator import simulator_speed
-from benchmarks.simulator.reference_engine import Engine, Outcome
 from coe.cost.capacity import expected_batch, service_s
 from coe.placement.simulator import compiled_engine
 from coe.placement.simulator.arrivals import gamma, poisson, stream
 from coe.placement.simulator.network import Network, QueryLoad
 from tests.placement.simulator.queueing_case import alike, load, network
 from tests.support import factories
+from tests.support.planning import simpy_cascade as simulator_speed
+from tests.support.planning.reference_engine import Engine, Outcome
 
 QUERIES = 200_000
 

@@ -8,7 +8,6 @@ import pytest
 import yaml
 
 import coe
-from benchmarks.planning.check_time import encoder_timings, write_project
 from coe.cost.gpu_count import gpus_in_any_order
 from coe.errors import Infeasible
 from coe.placement.solver.candidates import PlanningInputs, build_candidate
@@ -18,6 +17,7 @@ from coe.project.keys.placement_key import plan_as_yaml
 from coe.router.scaling import nodes_for_replicas
 from tests.support import factories
 from tests.support.ensemble_case import ensemble, plan_ensemble
+from tests.support.planning.timed_starter import encoder_timings, write_project
 
 pytestmark = pytest.mark.slow
 

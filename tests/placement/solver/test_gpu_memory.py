@@ -7,7 +7,6 @@ import pytest
 import yaml
 
 import coe
-from benchmarks.planning.check_time import encoder_timings, write_project
 from coe.cost.capacity import CONTEXT_GIB
 from coe.cost.node_room import gpus_for
 from coe.members.devices.assignment import GIB, Device
@@ -16,6 +15,7 @@ from coe.project.keys.placement_key import plan_as_yaml
 from coe.types import Cascade, Prices, Profiles, Tier
 from tests.support import factories
 from tests.support.plan_case import planned
+from tests.support.planning.timed_starter import encoder_timings, write_project
 
 pytestmark = pytest.mark.slow
 

@@ -8,13 +8,13 @@ from dataclasses import replace
 import numpy as np
 import pytest
 
-from benchmarks.planning import exhaustive_placement
 from coe.cost.capacity import MAJOR_SHARES
 from coe.placement.solver import branch_and_bound
 from coe.placement.solver.check import check, price
 from coe.placement.solver.dominance import without_dominated_offers
 from coe.placement.solver.problem import PlacementProblem
 from tests.placement.solver.random_problems import colocation_problem, random_problem, with_markets_and_sites
+from tests.support.planning import exhaustive_placement
 
 PROBLEMS = 120
 

@@ -60,7 +60,7 @@ def test_the_plan_is_the_cheapest_of_all_and_keeps_its_promise(all_own: ServedRo
 @pytest.mark.slow
 @pytest.mark.filterwarnings("ignore::DeprecationWarning")  # PuLP announces its next release
 def test_one_model_is_never_dearer_than_with_melange(all_own: ServedRoutes) -> None:
-    melange = pytest.importorskip("benchmarks.planning.melange", reason="needs PuLP")
+    melange = pytest.importorskip("tests.support.planning.melange", reason="needs PuLP")
 
     own = {option.offer.node_type: option for option in all_own.options if option.model.name == "b"}
     for rate, within_s in product((3, 70, 333), (3, 8)):

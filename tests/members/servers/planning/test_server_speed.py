@@ -8,11 +8,11 @@ from typing import Any
 import numpy as np
 import pytest
 
-from benchmarks.planning import llm_speed
 from coe.placement.servers.model_size import from_config
 from coe.placement.servers.queueing import Lengths, finished_s, most_per_s
 from coe.placement.servers.speed import ServerSpeed, fitted, misfit
 from coe.types.servers import SpeedRun
+from tests.support.planning import llm_speed
 from tests.support.published_data import DATA, needs_data
 from tests.support.server_plan_case import LLAMA_8B, QWEN_4B
 

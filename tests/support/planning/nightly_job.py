@@ -8,8 +8,6 @@ from typing import Any
 
 import numpy as np
 
-from benchmarks.planning.misestimated import Hour, MisestimatedProject
-from benchmarks.planning.shared_results import shared_results
 from coe.ledger.report.summarise import summarised
 from coe.ledger.report.sums.ledger_totals import LedgerTotals
 from coe.placement.automatic_target import Targets, automatic_targets
@@ -27,6 +25,8 @@ from coe.types import Plan
 from coe.types.batch_times import TimedBatch
 from coe.types.observations import Observations
 from coe.types.sums import RouterFacts
+from tests.support.planning.misestimated import Hour, MisestimatedProject
+from tests.support.planning.shared_results import shared_results
 
 
 @dataclass

@@ -5,8 +5,8 @@ from __future__ import annotations
 from dataclasses import replace
 from typing import NamedTuple
 
-from benchmarks.service.updates.model import RayModel, UpdateHangs
-from benchmarks.service.updates.pairs import PlanPair
+from tests.support.service.rollout_model import RayModel, UpdateHangs
+from tests.support.service.update_pairs import PlanPair
 
 SURGE_PERCENT = {"Ray Serve, old replicas first": 0, "Ray Serve, new replicas first": 100}
 METHODS = ("coe", *SURGE_PERCENT)

@@ -7,10 +7,10 @@ from contextlib import contextmanager
 from typing import Any
 from unittest.mock import patch
 
-from benchmarks.planning import misestimated
 from coe.placement import automatic_target, timing_evidence
 from coe.placement.request import PlanRequest
 from coe.placement.schedule import schedule
+from tests.support.planning import misestimated
 
 
 @contextmanager

@@ -135,7 +135,8 @@ def test_the_page_quotes_no_benchmark_that_is_not_run() -> None:
 
 
 def test_every_benchmark_is_listed() -> None:
-    programs = {path.stem for path in (ROOT / "benchmarks").rglob("*.py") if '"__main__"' in path.read_text()}
+    sources = (path for path in (ROOT / "benchmarks").rglob("*.py") if path.parent.name != "tests")
+    programs = {path.stem for path in sources if '"__main__"' in path.read_text()}
     assert programs - TOOLS == {command.module.rpartition(".")[2] for command in QUOTED}
 
 

@@ -13,6 +13,7 @@ import pytest
 
 from benchmarks import run
 from benchmarks.datasets import build, dataset, download
+from benchmarks.datasets.banking77 import BANKING77
 from benchmarks.datasets.dataset import DataSet, Repository, read_subset
 
 REPOSITORY = Repository("owner/name", "c" * 40, "MIT", "Samples by A. Author")
@@ -179,3 +180,8 @@ def test_the_subsets_have_their_documented_sizes():
     readme = (run.ROOT / "benchmarks/README.md").read_text(encoding="utf-8")
 
     assert {name: size for name, size in sizes.items() if f" {size:,} " not in readme} == {}
+
+
+def test_the_hub_example_downloads_the_pinned_questions() -> None:
+    url = f"{download.GITHUB}/{BANKING77.name}/{BANKING77.commit}/banking_data/test.csv"
+    assert f"curl -fO {url}\n" in (run.ROOT / "deployments/hub/README.md").read_text()

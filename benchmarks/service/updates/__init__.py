@@ -1,1 +1,0 @@
-"""Updates between drawn pairs of plans, on a model of Ray Serve."""

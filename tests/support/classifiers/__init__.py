@@ -1,0 +1,1 @@
+"""Simulated traffic and services that test certificates, drift alerts and learned gates."""

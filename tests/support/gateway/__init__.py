@@ -1,0 +1,1 @@
+"""Simulated providers, agents and routes for the LLM gateway."""

@@ -1,0 +1,1 @@
+"""Drawn projects, and independent searches and simulators to compare the planner with."""

@@ -1,0 +1,1 @@
+"""Served plans under load, disturbances and updates."""
