@@ -15,7 +15,7 @@ from coe.ledger.report.sums.ledger_totals import gather
 from coe.project.file import ProjectFile
 from coe.project.folder import ProjectFolder
 from coe.project.plan_files import find_plan_file
-from coe.project.stages.error_budget import tested_rows
+from coe.project.stages.error_budget import tested_sample
 from coe.project.store_entries import LEDGER
 from coe.project.verdicts import failed_verdict, samples_behind
 from coe.types import Certificate, Plan
@@ -112,7 +112,7 @@ def _conclusive_audits(project: ProjectFolder, certificate: Certificate) -> Iter
     for ledger in sorted(ledgers, key=lambda ledger: ledger.started_s, reverse=True):
         plan = files.read(find_plan_file(project, folder, ledger.plan_fingerprint), Plan)
         served = plan.cascade.certificate
-        if served is None or not _shares_rows(certificate, served):
+        if served is None or not _shares_rows(project, certificate, served):
             continue
 
         audits = _audits_of(plan, ledger) if ledger.has_records else None
@@ -137,16 +137,18 @@ def _refutes(project: ProjectFolder, certificate: Certificate, served: Certifica
     return audits.low > certificate.epsilon or any(entry.low > limits.get(entry.name, 1.0) for entry in audits.classes)
 
 
-def _shares_rows(certificate: Certificate, other: Certificate) -> bool:
+def _shares_rows(project: ProjectFolder, certificate: Certificate, other: Certificate) -> bool:
     shares_budget = not set(other.looks.questions).isdisjoint(certificate.looks.questions)
-    return shares_budget or certificate.data_fingerprint == other.data_fingerprint
+    return shares_budget or _has_same_rows(project, certificate, other)
 
 
 def _has_same_rows(project: ProjectFolder, certificate: Certificate, other: Certificate) -> bool:
-    """Return whether a certificate rests mostly on the rows of another, even if their models differ."""
+    """Return whether a certificate rests mostly on the data of another, even if their models or splits differ."""
     if certificate.data_fingerprint == other.data_fingerprint:
         return True
-    return tested_rows(project.cache, other.looks) in samples_behind(project, certificate)
+
+    sample = tested_sample(project.cache, other.looks)
+    return sample is not None and sample.rows in samples_behind(project, certificate)
 
 
 def _is_same_cascade(certificate: Certificate, other: Certificate) -> bool:

@@ -20,7 +20,7 @@ from coe.ledger.report.types import ShadowAccuracy
 from coe.project.cache import ProjectCache, digest
 from coe.project.folder import ProjectFolder
 from coe.project.project_data import ProjectData
-from coe.project.stages.error_budget import samples_containing, tested_rows
+from coe.project.stages.error_budget import recorded_samples, tested_sample
 from coe.project.store_entries import VERDICTS
 from coe.types import Certificate, Claim, FrozenModel, ItemHashes, Plan
 
@@ -120,16 +120,20 @@ def failed_verdict(project: ProjectFolder, plan: Plan) -> str:
 
 
 def samples_behind(project: ProjectFolder, certificate: Certificate) -> list[ItemHashes]:
-    """Return a certificate's rows, and the earlier samples that most of them come from.
+    """Return a certificate's rows, and the other samples of any data that most of them come from.
 
-    A sample of live queries is new evidence, even if its inputs repeat earlier ones.
+    Another sample of live queries is new evidence, even if its inputs repeat earlier ones.
     """
-    rows = tested_rows(project.cache, certificate.looks)
-    if rows is None:
+    tested = tested_sample(project.cache, certificate.looks)
+    if tested is None:
         return []
 
     is_live = ProjectData(project.folder, tuple(project.data_files)).is_live_sample
-    return [rows] if is_live else [rows, *samples_containing(project.cache, rows)]
+    return [
+        sample.rows
+        for sample in recorded_samples(project.cache)
+        if tested.has_same_data(sample) or (not is_live and tested.is_mostly_from(sample))
+    ]
 
 
 def _failure_on_same_rows(project: ProjectFolder, plan: Plan) -> Verdict | None:
@@ -154,8 +158,8 @@ def _row_hashes(cache: ProjectCache, plan: Plan) -> tuple[str, ...]:
     if certificate is None:
         return ()
 
-    rows = tested_rows(cache, certificate.looks)
-    return (certificate.data_fingerprint,) if rows is None else (certificate.data_fingerprint, digest(rows))
+    sample = tested_sample(cache, certificate.looks)
+    return (certificate.data_fingerprint,) if sample is None else (certificate.data_fingerprint, digest(sample.rows))
 
 
 def _read_verdicts(cache: ProjectCache) -> dict[str, Verdict]:

@@ -112,6 +112,20 @@ class Looks(FrozenModel):
         return part_of_delta(asked + 1)
 
 
+class RowIdentity(FrozenModel):
+    """Hashes of the data that a certification sample was drawn from. They do not depend on the names of columns.
+
+    Attributes:
+        digest: A hash of all rows with their copies, in any order of rows and columns.
+        all_rows: The rows of all splits.
+        tested_rows: The certification rows among them.
+    """
+
+    digest: str
+    all_rows: ItemHashes
+    tested_rows: ItemHashes
+
+
 class UsedSample(FrozenModel):
     """A certification sample, with the entries of `Looks.questions` that were tested on it."""
 
@@ -119,6 +133,20 @@ class UsedSample(FrozenModel):
     groups: ItemHashes | None = None
     input_format: str
     attempts: tuple[str, ...]
+    identity: RowIdentity | None = None
+
+    def has_same_data(self, other: UsedSample) -> bool:
+        """Return whether two samples were drawn from exactly the same rows."""
+        if self.identity is None or other.identity is None:
+            return self.rows == other.rows
+        return self.identity.digest == other.identity.digest
+
+    def is_mostly_from(self, other: UsedSample) -> bool:
+        """Return whether another sample's data has more than half of these rows. A repeated row counts once there."""
+        pairs = [(self.rows, other.rows)]
+        if self.identity is not None and other.identity is not None:
+            pairs.append((self.identity.tested_rows, other.identity.all_rows))
+        return any(2 * rows.count_in(known) > rows.items for rows, known in pairs)
 
 
 class UsedSamples(FrozenModel):

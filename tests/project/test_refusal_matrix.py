@@ -7,6 +7,7 @@ import ast
 import contextlib
 import contextvars
 import inspect
+import json
 import re
 import shutil
 from collections.abc import Callable
@@ -17,6 +18,7 @@ from unittest import mock
 
 import click
 import numpy as np
+import pandas as pd
 import pytest
 import scipy.sparse
 import xgboost
@@ -280,6 +282,25 @@ def drop_rows(shop):
     path.write_text("".join(path.read_text().splitlines(keepends=True)[:-30]))
 
 
+def refute_and_rearrange_the_table(shop):
+    refute(shop)
+    rearrange_table(shop)
+
+
+def rearrange_table(shop):
+    """Rename and swap the columns, shuffle the rows, drop a few, and certify on none that certified before."""
+    data = shop.open().data
+    was_tested = data.splits == "certification"
+
+    table = pd.read_csv(shop.folder / "rows.csv").iloc[data.items.astype(int) - 1]
+    table = table[["large", "small", "label"]].set_axis(["b", "a", "label"], axis=1)
+    table["split"] = np.where(was_tested, "calibration", "certification")
+    table.sample(frac=0.97, random_state=0).to_csv(shop.folder / "rows.csv", index=False)
+
+    path = shop.folder / MODELS
+    path.write_text(path.read_text().replace("x[:, 0]", "x[:, -1]").replace("x[:, 1]", "x[:, 0]"))
+
+
 def fail_verdict(shop):
     store_failure(shop.open())
     drop_rows(shop)
@@ -382,6 +403,7 @@ REFUSALS = {
     "pin": Refusal(roll_back, "is pinned to release 1", frozenset({"answers", "writes", "binds", "saved"})),
     "refuted certificate": Refusal(write_and_refute, "Live audits refute", USES_PLAN | {"saved"}),
     "refuted rows": Refusal(refute_and_change_the_cascade, "Live audits refute", USES_PLAN),
+    "refuted table": Refusal(refute_and_rearrange_the_table, "Live audits refute", USES_PLAN),
     "failed verdict": Refusal(fail_verdict, "FAILS its limit", USES_PLAN),
     "refuted log": Refusal(refute_log, "must be a log of large", USES_PLAN),
     "uncompared log": Refusal(use_log, "has never been compared with large", frozenset({"writes"})),
@@ -446,6 +468,18 @@ def test_an_open_project_learns_of_a_refutation_from_its_check(shop):
     assert project.check().refutation
     with pytest.raises(coe.CoeError, match="Live audits refute"):
         project.predict(scores(5))
+
+
+def test_a_verdict_on_a_sample_without_an_identity_holds_for_its_whole_table_after_a_check(shop):
+    store_failure(shop.open())
+    path = shop.folder / ".coe/samples.json"
+    stored = json.loads(path.read_text())
+    del stored["samples"][0]["identity"]
+    path.write_text(json.dumps(stored))
+
+    assert "FAILS its limit" in shop.open().check().refutation
+    rearrange_table(shop)
+    assert "FAILS its limit" in shop.open().check().refutation
 
 
 def test_a_refutation_leaves_the_reference_a_rollback_and_newer_rows(shop, caplog):

@@ -107,6 +107,8 @@ class Cascades:
             NotCertified: No configuration of the explicit cascade passes, or no cascade has the required gain.
         """
         cascades = self._with_one_threshold()
+        self._record_identity()
+
         promise = self._project.file.promise
         if promise is None or promise.at_peak is None or self.why_one_threshold():
             return cascades
@@ -128,6 +130,10 @@ class Cascades:
         """Return why `at_peak` cannot help this project, or an empty text if it may."""
         reference = self._students.pool.member(self._requirements.workload().reference)
         return why_one_threshold(self._project.file, self._requirements.load, reference)
+
+    def _record_identity(self) -> None:
+        """Record the data of the tested sample, so that a refutation holds for its other splits too."""
+        self._error_budget().record_identity(self._predictions.rows)
 
     def _record_ladder(self, front: Front, rungs: Sequence[Cascade]) -> bool:
         """Record the test of a ladder, and return whether it is a new attempt."""

@@ -12,10 +12,15 @@ with the rounds since the last release instead.
 
 from __future__ import annotations
 
+from collections.abc import Iterable
+from contextlib import suppress
+
 import numpy as np
 
 from coe.cascade.leakage import hash_texts
 from coe.errors import InvalidInput, Problem
+from coe.io.data.dataset import DataSet, positions_of
+from coe.io.data.row_identity import row_identity
 from coe.io.storage import files
 from coe.io.storage.permissions import private_folder
 from coe.project.cache import ProjectCache
@@ -44,18 +49,14 @@ def recorded_attempts(cache: ProjectCache) -> Looks:
         raise InvalidInput(Problem(str(path), rule, remedy=remedy)) from None
 
 
-def tested_rows(cache: ProjectCache, looks: Looks) -> ItemHashes | None:
-    """Return the rows of the last of some attempts, or None if this folder has no record of them."""
-    samples = _recorded_samples(cache) if looks.questions else ()
-    return next((sample.rows for sample in samples if looks.questions[-1] in sample.attempts), None)
+def tested_sample(cache: ProjectCache, looks: Looks) -> UsedSample | None:
+    """Return the sample of the last of some attempts, or None if this folder has no record of it."""
+    samples = recorded_samples(cache) if looks.questions else ()
+    return next((sample for sample in samples if looks.questions[-1] in sample.attempts), None)
 
 
-def samples_containing(cache: ProjectCache, rows: ItemHashes) -> list[ItemHashes]:
-    """Return the recorded samples that have more than half of some rows. A repeated row counts once among those."""
-    return [sample.rows for sample in _recorded_samples(cache) if 2 * rows.count_in(sample.rows) > rows.items]
-
-
-def _recorded_samples(cache: ProjectCache) -> tuple[UsedSample, ...]:
+def recorded_samples(cache: ProjectCache) -> tuple[UsedSample, ...]:
+    """Return all samples of a project."""
     path = cache.path(SAMPLES_FILE)
     return files.read(path, UsedSamples).samples if path.exists() else ()
 
@@ -84,6 +85,7 @@ class ErrorBudget:
         round_settings: RoundSettings | None = None,
     ) -> None:
         self._cache = cache
+        self._items = sample.items
         self._labels = sample.labels
         self._input_format = input_format
         self._row_hashes = hash_texts(sample.items if sample.content is None else sample.content)
@@ -117,22 +119,44 @@ class ErrorBudget:
         if attempts:
             self._record_sample(attempts)
 
+    def record_identity(self, data: DataSet) -> None:
+        """Store the identity of the data that a recorded sample was drawn from, unless it has one."""
+        recorded = self._recorded_sample()
+        if recorded is None or recorded.identity is not None:
+            return
+
+        identity = row_identity(data, positions_of(self._items, data))
+        identified = recorded.model_copy(update={"identity": identity})
+        with suppress(OSError):  # a read-only folder
+            self._write_samples(identified if sample is recorded else sample for sample in self._samples)
+
     def _record_sample(self, attempts: set[str]) -> None:
-        rows = ItemHashes.of(self._row_hashes, "content")
-        groups = None if self._group_hashes is None else ItemHashes.of(self._group_hashes, "group")
+        recorded = self._recorded_sample()
+        if recorded is not None:
+            attempts = attempts.union(recorded.attempts)
 
-        others = []
-        for earlier in self._samples:
-            if (earlier.rows, earlier.groups) == (rows, groups):
-                attempts = attempts.union(earlier.attempts)
-            else:
-                others.append(earlier)
-
+        rows, groups = self._stored_hashes()
         current = UsedSample(
-            rows=rows, groups=groups, input_format=self._input_format, attempts=tuple(sorted(attempts))
+            rows=rows,
+            groups=groups,
+            input_format=self._input_format,
+            attempts=tuple(sorted(attempts)),
+            identity=None if recorded is None else recorded.identity,
         )
+        self._write_samples([*(sample for sample in self._samples if sample is not recorded), current])
+
+    def _recorded_sample(self) -> UsedSample | None:
+        hashes = self._stored_hashes()
+        return next((sample for sample in self._samples if (sample.rows, sample.groups) == hashes), None)
+
+    def _stored_hashes(self) -> tuple[ItemHashes, ItemHashes | None]:
+        """Return the rows and the groups, as they are recorded."""
+        groups = None if self._group_hashes is None else ItemHashes.of(self._group_hashes, "group")
+        return ItemHashes.of(self._row_hashes, "content"), groups
+
+    def _write_samples(self, samples: Iterable[UsedSample]) -> None:
         self._cache.prepare_write(SAMPLES_FILE)
-        files.write(self._cache.path(SAMPLES_FILE), UsedSamples(samples=(*others, current)))
+        files.write(self._cache.path(SAMPLES_FILE), UsedSamples(samples=tuple(samples)))
 
     def _attempts_on_unknown_rows(self) -> set[str]:
         attempts = set(self._all_looks.questions)
@@ -159,7 +183,7 @@ class ErrorBudget:
     def _read_samples(self) -> tuple[UsedSample, ...]:
         """Return the recorded samples. A missing file is safe, because all attempts then count."""
         try:
-            return _recorded_samples(self._cache)
+            return recorded_samples(self._cache)
         except InvalidInput as error:
             rule = f"cannot be read ({error.problems[0].rule}); it records the rows of earlier certifications"
             remedy = (

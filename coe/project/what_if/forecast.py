@@ -86,6 +86,9 @@ class ForecastCascades(Cascades):
         sample = self._predictions.table().split(CERTIFICATION_SPLIT)
         return cascade if cascade is not None and is_certified_on(cascade, sample) else None  # not on stand-ins
 
+    def _record_identity(self) -> None:
+        """Record nothing."""
+
     def _record_ladder(self, front: Front, rungs: Sequence[Cascade]) -> bool:
         self.is_forecast = self.is_forecast or self._is_new_ladder(front, rungs)
         return False
