@@ -9,6 +9,7 @@ from coe.io.data.dataset import DataSet
 from coe.members.checks.evidence import Evidence, with_labels_in
 from coe.members.checks.model_check import check_models
 from coe.members.checks.records import Records
+from coe.members.checks.unstated_keys import refuse_incomplete_pool
 from coe.members.predict import OutputStore, run_pool
 from coe.types import Member, Pool
 from coe.types.pool import STUDENT
@@ -43,7 +44,8 @@ def predict(
 
     Raises:
         InvalidInput: If the data does not match the pool, or if a model cannot be loaded, fails, does not return
-            probabilities, has its classes in a different order, depends on its batch, or differs from its library.
+            probabilities, has its classes in a different order, depends on its batch, differs from its library, or
+            lacks a key that decides its answers, such as `gaps` or `score`.
 
     Examples:
         >>> project = coe.open(".")
@@ -56,8 +58,11 @@ def predict(
     table = run_pool(pool, folder, data, progress, keep, known=known, store_for=store_for, records=records)
 
     own_models = tuple(member for member in pool.members if not member.name.startswith(STUDENT))
+    own_pool = pool.model_copy(update={"members": own_models})
+    refuse_incomplete_pool(own_pool, folder, data)
+
     evidence = Evidence(
-        pool=pool.model_copy(update={"members": own_models}),
+        pool=own_pool,
         folder=folder,
         table=table,
         rows=with_labels_in(data, pool.classes),

@@ -174,3 +174,33 @@ def test_a_marker_that_the_file_states_is_used(name):
     booster.save_model(name)
 
     assert answers(f"xgboost: {name}", rows) == own.tolist()
+
+
+# --- A pool that the caller has built ---
+
+
+def pool_answers(rows, **member):
+    rows.to_csv("rows.csv", index=False)
+    pool = coe.Pool(classes=("0", "1"), input_shape=(rows.shape[1],), members=(coe.Member(name="m", **member),))
+    return coe.predict(pool, ".", coe.read_data("rows.csv", needs_labels=False)).answers[:, 0].tolist()
+
+
+def test_a_pool_needs_the_scale_of_a_single_output():
+    member = {"runner": "torch", "model": "summing_networks:Sum", "threshold": 0.7}
+
+    with pytest.raises(InvalidInput, match="must say what its threshold is compared with"):
+        pool_answers(ROWS, **member)
+    assert pool_answers(ROWS, **member, score="raw") == (SUMS >= 0.7).tolist()
+
+
+@pytest.mark.parametrize("is_in_file", [False, True])
+def test_a_pool_needs_the_marker_of_missing_values(is_in_file):
+    rows, own = boosted(-999, missing=-999)
+    if is_in_file:
+        booster = xgboost.Booster(model_file="m.json")
+        booster.set_attr(scikit_learn=json.dumps({"_estimator_type": "classifier", "missing": -999.0}))
+        booster.save_model("m.json")
+
+    with pytest.raises(InvalidInput, match="as in training.*`gaps: -999" if is_in_file else "must say whether -999"):
+        pool_answers(rows, runner="xgboost", weights="m.json")
+    assert pool_answers(rows, runner="xgboost", weights="m.json", options={"gaps": -999}) == own.tolist()

@@ -10,19 +10,11 @@ from __future__ import annotations
 from collections.abc import Callable
 from functools import partial
 
-import numpy as np
-
 from coe.errors import InvalidInput, gathered
-from coe.io.data.dataset import DataSet, content_hashes
+from coe.io.data.dataset import DataSet
 from coe.io.storage import files
-from coe.members.checks.missing_markers import (
-    PROBED_ROWS,
-    ambiguous_columns,
-    infer_placeholders,
-    refuse_unknown_spacing,
-)
+from coe.members.checks.unstated_keys import try_input_options
 from coe.members.code import fingerprint
-from coe.members.images.pixel_conventions import ImageSample, infer_pixel_options, is_image_graph
 from coe.members.inferred_options import InferredOptions
 from coe.project.cache import digest
 from coe.project.folder import ProjectFolder
@@ -50,28 +42,14 @@ def with_input_options(pool: Pool, inferred: dict[str, InferredOptions]) -> Pool
 
 
 def _infer(project: ProjectFolder, member: Member, pool: Pool, rows: DataSet) -> InferredOptions:
-    refuse_unknown_spacing(member, pool, project.folder, rows.x[:PROBED_ROWS])
-
-    if is_image_graph(member, pool):
-        sample = ImageSample.draw(rows, pool.classes)
-        labels = "" if sample.weights is None else f"{sample.images.y.tolist()} {sample.weights.tolist()}"
-        infer = partial(infer_pixel_options, member, pool, project.folder, sample)
-        result = _cached(project, member, pool, digest(*content_hashes(sample.images.x), labels), infer)
-    elif ambiguous_columns(member, pool):
-        probed = rows.x[np.random.default_rng(0).permutation(len(rows))[:PROBED_ROWS]]
-        infer = partial(infer_placeholders, member, pool, project.folder, probed)
-        result = _cached(project, member, pool, digest(*content_hashes(probed)), infer)
-    else:
-        return InferredOptions()
-
-    is_only_model = all(other.weights == member.weights for other in pool.members)  # variants share their weights
-    if result.problem is not None and is_only_model and not _has_predictions(project, member):
+    result = try_input_options(member, pool, project.folder, rows, partial(_cached, project, member, pool))
+    if result.problem is not None and not _has_predictions(project, member):
         raise InvalidInput(result.problem)
     return result
 
 
 def _cached(
-    project: ProjectFolder, member: Member, pool: Pool, rows_fingerprint: str, infer: Callable[[], InferredOptions]
+    project: ProjectFolder, member: Member, pool: Pool, row_hashes: list[str], infer: Callable[[], InferredOptions]
 ) -> InferredOptions:
     def compute() -> InferredOptions:
         step = f"checking the inputs of {member.name}"
@@ -82,7 +60,7 @@ def _cached(
 
     inputs = {
         "model": fingerprint(member, project.folder),
-        "rows": rows_fingerprint,
+        "rows": digest(*row_hashes),
         "format": digest(pool.model_dump_json(include={"classes", "columns"})),
     }
     return project.cache.get(
