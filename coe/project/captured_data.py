@@ -5,11 +5,12 @@ from __future__ import annotations
 import os
 import re
 import warnings
-from collections.abc import Iterable, Iterator
+from collections.abc import Iterable, Iterator, Sequence
 from pathlib import Path, PurePath
 from typing import NamedTuple
 
-from coe.errors import InvalidInput, Problem
+from coe.errors import Command, InvalidInput, Problem
+from coe.io.data.dataset import DataSet
 from coe.io.web.api_keys import holds_key
 from coe.members import pickles
 from coe.members.captures import Capture, secret_values
@@ -20,6 +21,7 @@ from coe.members.students.retained_rows import retained_rows
 from coe.project.file import FILE
 from coe.project.folder import Notify
 from coe.project.model_files import ModelFiles
+from coe.project.project_data import ProjectData
 from coe.project.withheld_cells import WithheldCells
 from coe.serving.cluster.contents import has_secret_name, is_vocabulary, texts_in
 from coe.serving.cluster.ignore_file import IGNORE, IgnoreFile
@@ -65,7 +67,7 @@ def check_saved_models(folder: Path, paths: Iterable[Path], stacklevel: int) -> 
             warnings.warn(message, stacklevel=stacklevel + 1)
 
 
-def check_uploads(project: ModelFiles, uploads: Iterable[Path], named: object, notify: Notify) -> None:
+def check_uploads(project: ModelFiles, uploads: Sequence[Path], named: object, notify: Notify) -> None:
     """Search the files that are about to leave this machine, and the models' entries, for data and secrets.
 
     Args:
@@ -75,8 +77,12 @@ def check_uploads(project: ModelFiles, uploads: Iterable[Path], named: object, n
         notify: Receives one sentence for each file that leaves with data.
 
     Raises:
-        InvalidInput: A file holds data or a secret, and `.coeignore` does not include it explicitly.
+        InvalidInput: A file holds data or a secret, and `.coeignore` does not include it explicitly. Or the rows are
+            withheld and absent, and no earlier check has searched for them.
     """
+    if uploads:
+        _refuse_unsearched(project.list_data())
+
     search = _Search(project, named)
     findings = [finding for path in uploads for finding in search.in_file(path)]
     findings += search.in_entries()
@@ -93,6 +99,18 @@ def check_uploads(project: ModelFiles, uploads: Iterable[Path], named: object, n
 
     if problems:
         raise InvalidInput(problems)
+
+
+def find_withheld_values(folder: Path, paths: Iterable[Path], rows: DataSet) -> dict[str, tuple[str, ...]]:
+    """Describe the values of some rows in each file that has any, for a later upload without them. None is quoted."""
+    cells = WithheldCells(rows)
+
+    found = {}
+    for path in paths:
+        contents = read_contents(folder / path) if _is_model_file(path) else None
+        if values := _values_in(cells, folder / path, contents):
+            found[path.as_posix()] = values
+    return found
 
 
 class _Finding(NamedTuple):
@@ -112,10 +130,8 @@ class _Search:
         values = {variable: value.strip() for variable, value in secret_values().items()}
         self._secrets = {variable: value for variable, value in values.items() if _SECRET_VALUE.fullmatch(value)}
 
-        # No model has learned from live queries but students, and those store digests.
         self._data = data = project.list_data()
-        is_ignored = data.withheld_reason and not data.is_live_sample
-        self._cells = WithheldCells(data.rows) if is_ignored and data.rows is not None else None
+        self._cells = None if data.rows is None else WithheldCells(data.rows)
 
     def in_file(self, path: Path) -> Iterator[_Finding]:
         file, where = self._project.folder / path, path.as_posix()
@@ -137,22 +153,22 @@ class _Search:
             yield _Finding(where, path, list(dict.fromkeys(keys)), KEY_REMEDY)
 
         if retained is None:
-            yield _Finding(where, path, self._cells_in(file, contents), CELLS_REMEDY)
+            yield _Finding(where, path, self._cells_in(path, contents), CELLS_REMEDY)
 
     def in_entries(self) -> Iterator[_Finding]:
         """Search the entries of `coe.yaml`, which reach the nodes with the plan."""
         for name, entry in self._project.file.models.items():
             yield _Finding(f"{FILE}: models.{name}", Path(FILE), self._keys_in(str(entry)), KEY_REMEDY)
 
-    def _cells_in(self, file: Path, contents: PickleContents | None) -> list[Capture]:
+    def _cells_in(self, path: Path, contents: PickleContents | None) -> list[Capture]:
         """Return the values of withheld rows in a file, whose `contents` are known if it is a pickle."""
-        if self._cells is None or is_vocabulary(file):
+        if not self._data.needs_search:
             return []
 
-        if file.suffix.lower() in (".npy", ".npz"):
-            contents = read_arrays(file)
-
-        found = self._cells.in_file(file) if contents is None else self._cells.in_contents(contents)
+        if self._cells is None:
+            found = (self._data.found_values or {}).get(path.as_posix(), ())
+        else:
+            found = _values_in(self._cells, self._project.folder / path, contents)
         return [Capture("", f"{values}, although {self._data.withheld_reason}", is_private=True) for values in found]
 
     def _in_model_file(self, path: Path, contents: PickleContents) -> Iterator[_Finding]:
@@ -179,6 +195,22 @@ class _Search:
         if not descriptions and (holds_key(text) or _ASSIGNED_KEY.search(text)):
             descriptions = ["a key"]
         return [Capture("", description, is_private=True) for description in descriptions]
+
+
+def _values_in(cells: WithheldCells, file: Path, contents: PickleContents | None) -> tuple[str, ...]:
+    if is_vocabulary(file):
+        return ()
+
+    if file.suffix.lower() in (".npy", ".npz"):
+        contents = read_arrays(file)
+    return tuple(cells.in_file(file) if contents is None else cells.in_contents(contents))
+
+
+def _refuse_unsearched(data: ProjectData) -> None:
+    if data.missing and data.needs_search and data.found_values is None:
+        rule = f"does not exist, so the models' files cannot be searched for its values, which {IGNORE} withholds"
+        remedy = f"run `{Command('check')}` where the data is, with that {IGNORE}, and copy its .coe/deployment.json"
+        raise InvalidInput(Problem(data.missing, rule, remedy=remedy))
 
 
 def _is_model_file(path: PurePath) -> bool:

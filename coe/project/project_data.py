@@ -9,7 +9,7 @@ Examples are replaced only in the plan, so students and certificates keep their 
 from __future__ import annotations
 
 import os
-from collections.abc import Iterator
+from collections.abc import Iterator, Mapping
 from contextlib import suppress
 from dataclasses import dataclass
 from functools import cached_property
@@ -34,12 +34,14 @@ class ProjectData:
         sources: The files and folders under `data`, and the table of a scoring job.
         rows: The rows that the project is certified on, if it has any.
         missing: A source that does not exist, if the project is deployed without its data.
+        found_values: The result of `find_withheld_values`, which stands in for rows that are not at hand.
     """
 
     folder: Path
     sources: tuple[Path, ...] = ()
     rows: DataSet | None = None
     missing: str = ""
+    found_values: Mapping[str, tuple[str, ...]] | None = None
 
     @cached_property
     def row_files(self) -> list[Path]:
@@ -64,6 +66,11 @@ class ProjectData:
         paths = [self.folder / self.missing] if self.missing else self.row_files
         ignored = next(filter(self.is_ignored, paths), None) if (self.folder / IGNORE).is_file() else None
         return "" if ignored is None else f"{IGNORE} excludes {os.path.relpath(ignored, self.folder)}"
+
+    @property
+    def needs_search(self) -> bool:
+        """Whether files may hold withheld values. Only students learn from live queries, and those store digests."""
+        return bool(self.withheld_reason) and not self.is_live_sample
 
     @cached_property
     def images(self) -> frozenset[Path]:

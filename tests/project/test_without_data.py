@@ -229,3 +229,28 @@ def test_up_sends_logged_rows_only_if_they_are_not_withheld(tmp_path, monkeypatc
 def test_up_without_the_data_tests_the_models_on_a_synthetic_input(node, up):
     rows, _ = up(node)
     assert len(rows) == 1
+
+
+# --- Withheld values in a model's files -------------------------------------------------------------------------------
+
+
+def test_withheld_values_stay_here_although_the_data_is_absent(shop, tmp_path, up):
+    folder = shutil.copytree(shop.folder, tmp_path / "shop")
+    np.save(folder / "neighbors.npy", FRAME.to_numpy()[:50])
+    (folder / ".coeignore").write_text("saved-data\n")
+    coe.open(folder).check()
+    shutil.rmtree(folder / "saved-data")
+
+    with pytest.raises(coe.InvalidInput, match="neighbors.npy: holds an array with 50 rows of the data"):
+        up(folder)
+
+    (folder / ".coeignore").write_text("saved-data\n!neighbors.npy\n")
+    assert "neighbors.npy is deployed with an array" in up(folder)[1]
+
+
+def test_rows_that_were_withheld_after_the_check_stop_only_an_upload(node, up):
+    (node / ".coeignore").write_text("saved-data\n")
+
+    with pytest.raises(coe.InvalidInput, match="cannot be searched for its values.*run `coe check"):
+        up(node)
+    assert len(coe.open(node).predict(FRAME)) == len(FRAME)

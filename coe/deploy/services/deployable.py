@@ -9,7 +9,7 @@ from __future__ import annotations
 import logging
 import os
 from collections.abc import Iterator
-from dataclasses import dataclass
+from dataclasses import dataclass, replace
 from pathlib import Path
 from typing import TYPE_CHECKING
 
@@ -95,7 +95,8 @@ def deployable(project: ClassifierProject) -> Deployable:
     """
     if missing_data(project):
         record = recorded_deployment(project)
-        return Deployable(project, record, project.folder, project.file, _listed_data(project), project.data_files)
+        data = replace(_listed_data(project), found_values=record.found_values)
+        return Deployable(project, record, project.folder, project.file, data, project.data_files)
 
     return with_results(project, project.deployment_record(project.plan()))
 

@@ -37,6 +37,7 @@ class DeploymentRecord(FrozenModel):
         features: The names of the numeric columns, in the models' order.
         is_withheld: Whether the plan's column examples are synthetic, because the rows were withheld.
         inputs: The digests of the files that those keys name, and of a varying load, if they were recorded.
+        found_values: Descriptions of the withheld values in the plan's files, by path, if those were searched.
     """
 
     kind: Literal["deployment"] = "deployment"
@@ -49,6 +50,7 @@ class DeploymentRecord(FrozenModel):
     features: tuple[str, ...] = ()
     is_withheld: bool = False
     inputs: dict[str, str] | None = None
+    found_values: dict[str, tuple[str, ...]] | None = None
 
     @property
     def members(self) -> list[Member]:

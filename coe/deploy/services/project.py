@@ -4,15 +4,17 @@ from __future__ import annotations
 
 from contextlib import suppress
 from dataclasses import replace
-from functools import cached_property
+from functools import cached_property, partial
 
 from coe.deploy.services.deployment_record import RECORD_FILE, DeploymentRecord, input_digests, settings_digests
 from coe.errors import CannotCertify, CoeError, InvalidInput, Unavailable
 from coe.io.data.dataset import DataSet
 from coe.io.storage import files
+from coe.project.captured_data import find_withheld_values
 from coe.project.check.placement_choice import store_call_prices
 from coe.project.check.result import Check
 from coe.project.check.verdict import check_project, check_variant
+from coe.project.code_packages import travelling
 from coe.project.file import ProjectFile
 from coe.project.folder import ProjectFolder
 from coe.project.keys.clients import client_settings
@@ -24,6 +26,7 @@ from coe.project.stages.known_tiers import known_tiers
 from coe.project.stages.pipeline import Stages
 from coe.project.what_if.variant import variant_of
 from coe.router.audits import with_alert_threshold
+from coe.serving.cluster.deployment_packages import file_references
 from coe.types import Audits, Cascade, Front, IntArray, Plan, Pool, Prices, Profiles, Workload
 from coe.types.clients import ClientSettings
 from coe.types.tables import PredictionTable
@@ -201,7 +204,21 @@ class ClassifierProject(ProjectFolder):
             features=self.features,
             is_withheld=bool(plan.pool.columns and self.list_data().withheld_reason),
             inputs=input_digests(self),
+            found_values=self._found_values(plan),
         )
+
+    def _found_values(self, plan: Plan) -> dict[str, tuple[str, ...]] | None:
+        """Search a plan's files for the values of withheld rows. The result is None if they are not withheld."""
+        if not self.list_data().needs_search:
+            return None
+
+        inputs = self.stages.inputs
+        paths = travelling(self, [*file_references(plan).values()]).travelling
+        states = {path.as_posix(): (self.folder / path).stat() for path in paths}
+        arguments = (inputs.rows_fingerprint, {name: (each.st_size, each.st_mtime_ns) for name, each in states.items()})
+
+        search = partial(find_withheld_values, self.folder, paths, inputs.rows)
+        return self.cache.get_result("withheld-values", dict[str, tuple[str, ...]], arguments, search)
 
     def _record_plan(self, plan: Plan) -> None:
         """Store what a deployment without the data needs. Invalid settings are reported by whatever uses them."""

@@ -292,15 +292,16 @@ def restored_release(project: ProjectFolder, release: Release) -> Iterator[Deplo
 def _open_release(project: ProjectFolder, folder: Path) -> Deployable:
     has_samples = (folder / SAMPLES).exists()
     kept = DataRecord.model_validate(read_fields(folder / (SAMPLES if has_samples else SOURCES)))
+    record = files.read(folder / RECORD, DeploymentRecord).renamed(service_name(project))
     data = _KeptData(
         project.folder,
         tuple(project.folder / name for name in kept.sources),
         missing=next((name for name in kept.row_files if not (project.folder / name).exists()), ""),
+        found_values=record.found_values or {},  # a rollback must not need the data
         restored=folder,
         recorded_row_files=tuple(project.folder / name for name in kept.row_files),
     )
 
-    record = files.read(folder / RECORD, DeploymentRecord).renamed(service_name(project))
     if data.withheld_reason:
         pool = record.plan.pool.model_copy(update={"columns": kept.synthetic_columns})
         record = record.with_plan(record.plan.model_copy(update={"pool": pool})).model_copy(

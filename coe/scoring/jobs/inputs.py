@@ -3,7 +3,7 @@
 from __future__ import annotations
 
 from collections.abc import Iterable, Sequence
-from dataclasses import dataclass
+from dataclasses import dataclass, replace
 from functools import cached_property
 from pathlib import Path
 from typing import Any
@@ -159,7 +159,12 @@ class ScoringProject(ProjectFolder):
     def list_data(self) -> ProjectData:
         """Return the project's data together with the job's table, whose rows reach the workers only in calls."""
         tables = [] if self.source.is_remote else [self.source.path]
-        return ProjectData(self.folder, (*self._configured_data, *tables), self.inputs.rows)
+
+        # If `data` is not read, the table's sample stands in for its rows, which may be withheld.
+        rows = self.inputs.rows
+        if self._infers_format and self._configured_data and rows.found is not None:
+            rows = replace(rows, found=replace(rows.found, path=self._configured_data[0]))
+        return ProjectData(self.folder, (*self._configured_data, *tables), rows)
 
     @property
     def label_column(self) -> str | None:
