@@ -9,7 +9,6 @@ import pytest
 import yaml
 
 import coe
-from benchmarks.classifiers.virtual_service import write_project
 from coe.cost.money import monthly
 from coe.deploy.retraining import observing
 from coe.deploy.services.on_cluster import remember
@@ -24,6 +23,7 @@ from coe.project.stages.timings import Timings
 from coe.types import Profiles
 from tests.journeys.commands import run
 from tests.project.test_replanning import edit, scores
+from tests.support.classifiers.virtual_service import write_project
 
 pytestmark = pytest.mark.long
 

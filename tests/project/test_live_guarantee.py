@@ -13,7 +13,6 @@ import orjson
 import pytest
 
 import coe
-from benchmarks.classifiers.virtual_service import VirtualService, write_project
 from coe.deploy.retraining.data_key import with_data
 from coe.deploy.retraining.label_file import read_labels
 from coe.deploy.retraining.sample_table import write_sample
@@ -28,6 +27,7 @@ from coe.ledger.report.sums.audits import audited_by_hour
 from coe.types import Scaling
 from tests.gateway.gateway_case import wait_until
 from tests.journeys.commands import attempt, run
+from tests.support.classifiers.virtual_service import VirtualService, write_project
 
 pytestmark = pytest.mark.slow
 

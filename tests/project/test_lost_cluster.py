@@ -3,13 +3,13 @@
 import pytest
 
 import coe
-from benchmarks.classifiers.virtual_service import VirtualService
 from coe.errors import Unavailable
 from coe.project.store_entries import STATE
 from coe.serving.cluster import connection
 from tests.journeys.commands import attempt, run
 from tests.project.test_live_guarantee import scores
 from tests.project.test_rollback import checked, cluster, edit, shop, up  # noqa: F401
+from tests.support.classifiers.virtual_service import VirtualService
 
 pytestmark = pytest.mark.slow
 

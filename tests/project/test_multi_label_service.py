@@ -11,11 +11,11 @@ import pytest
 from scipy.special import expit
 
 import coe
-from benchmarks.classifiers.virtual_service import VirtualService
 from coe.ledger import LedgerReader
 from coe.ledger.report.sums.audits import audited_by_hour
 from coe.members.base import make_runner
 from tests.journeys.commands import attempt, run
+from tests.support.classifiers.virtual_service import VirtualService
 
 pytestmark = pytest.mark.slow
 

@@ -13,7 +13,6 @@ import numpy as np
 import pytest
 
 import coe
-from benchmarks.classifiers.virtual_service import write_project
 from coe.io.data.dataset import DataSummary
 from coe.io.storage.migrations import check_notes
 from coe.opening import kind_of
@@ -23,6 +22,7 @@ from coe.project.stages.stored_advice import stored_notes
 from coe.types import Profiles, Scaling
 from coe.types.notes import SEVERITIES, Note, NoteCode, with_code
 from tests.support import factories
+from tests.support.classifiers.virtual_service import write_project
 from tests.support.fleet_case import aws_plan
 
 ROOT = Path(__file__).parents[2]

@@ -26,7 +26,6 @@ import yaml
 from ray.serve.exceptions import RayServeException
 
 import coe
-from benchmarks.classifiers.virtual_service import write_project
 from coe import serve
 from coe.cli.main import VERBS
 from coe.deploy.run_command import RunCommand
@@ -45,6 +44,7 @@ from tests.project.stand_in_cluster import ADDRESS, StandInCluster
 from tests.project.test_live_guarantee import DIFFERS, scores
 from tests.project.test_refutation import write_audits
 from tests.project.test_rollback import MODELS, change_models, edit
+from tests.support.classifiers.virtual_service import write_project
 from tests.support.failed_shadow import store_failure
 
 pytestmark = pytest.mark.slow

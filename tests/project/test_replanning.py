@@ -13,7 +13,6 @@ import pytest
 from prometheus_client.parser import text_string_to_metric_families
 
 import coe
-from benchmarks.classifiers.virtual_service import LOAD_PER_S, VirtualService, write_project
 from coe.cost.money import monthly
 from coe.deploy.retraining.observing import served_hours
 from coe.deploy.services.on_cluster import remember, remote_ledger, update_command
@@ -28,6 +27,7 @@ from coe.router.queries import MemberReply
 from coe.types.batch_times import TimedBatch
 from coe.types.records import NodeSpan
 from tests.journeys.commands import run
+from tests.support.classifiers.virtual_service import LOAD_PER_S, VirtualService, write_project
 
 pytestmark = pytest.mark.slow
 

@@ -9,7 +9,6 @@ import pytest
 import yaml
 
 import coe
-from benchmarks.classifiers.virtual_service import VirtualService, write_project
 from coe.project import code_packages, history, release_files
 from coe.project.stages.pipeline import Stages
 from coe.project.store_entries import STATE
@@ -18,6 +17,7 @@ from tests.journeys.measurements import fixed_measurements
 from tests.project import test_data_stays_home as private
 from tests.project.stand_in_cluster import StandInCluster
 from tests.project.test_live_guarantee import DIFFERS, scores
+from tests.support.classifiers.virtual_service import VirtualService, write_project
 
 pytestmark = pytest.mark.slow
 

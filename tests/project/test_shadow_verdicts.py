@@ -13,11 +13,11 @@ import numpy as np
 import pytest
 
 import coe
-from benchmarks.classifiers.virtual_service import VirtualService, write_project
 from coe.ledger.part_reading import PartReader
 from coe.project.verdicts import failed_verdict
 from tests.journeys.commands import attempt, run
 from tests.project.test_live_guarantee import ACCURACY, ROOMY, scores
+from tests.support.classifiers.virtual_service import VirtualService, write_project
 from tests.support.failed_shadow import store_failure
 
 pytestmark = pytest.mark.slow

@@ -13,9 +13,9 @@ from types import SimpleNamespace
 import numpy as np
 import pytest
 
-from benchmarks.classifiers.virtual_service import LOAD_PER_S, VirtualService, write_project
 from coe.deploy.services.on_cluster import remember
 from tests.journeys.commands import run
+from tests.support.classifiers.virtual_service import LOAD_PER_S, VirtualService, write_project
 
 pytestmark = pytest.mark.slow
 

@@ -9,7 +9,6 @@ import numpy as np
 import pytest
 
 import coe
-from benchmarks.classifiers.virtual_service import VirtualService, write_project
 from coe.deploy.retraining.incumbent import Incumbent
 from coe.deploy.retraining.observing import served_hours
 from coe.deploy.retraining.recertify import without_replayed_rows
@@ -21,6 +20,7 @@ from coe.ledger.report.sums.ledger_totals import added_up
 from coe.opening import kind_of
 from coe.project.load.ledger import read_ledger_series
 from tests.journeys.commands import run
+from tests.support.classifiers.virtual_service import VirtualService, write_project
 
 pytestmark = pytest.mark.slow
 

@@ -9,7 +9,6 @@ import numpy as np
 import pytest
 
 import coe
-from benchmarks.classifiers.virtual_service import write_project
 from coe.deploy.retraining import observing
 from coe.deploy.services import on_cluster
 from coe.errors import Unavailable
@@ -17,6 +16,7 @@ from coe.io.storage import files
 from coe.project.running import RunningService
 from coe.project.store_entries import STATE
 from coe.serving.cluster import reachability
+from tests.support.classifiers.virtual_service import write_project
 
 pytestmark = pytest.mark.slow
 

@@ -18,12 +18,12 @@ from pyarrow import csv as arrow_csv
 from pyarrow import parquet
 
 import coe
-from benchmarks.classifiers import virtual_service
 from coe.cli.main import run
 from coe.scoring.jobs.pilot import TIMED_RUNS
 from coe.scoring.source import TableSource
 from tests.scoring import case
 from tests.scoring.case import FLAGS, OPTIONS, assert_scored, calls, write_parts
+from tests.support.classifiers import virtual_service
 
 pytestmark = pytest.mark.slow
 

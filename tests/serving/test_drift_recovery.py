@@ -11,10 +11,10 @@ import httpx
 import numpy as np
 import pytest
 
-from benchmarks.classifiers.virtual_service import write_project
 from coe.serving.cluster.local_cluster import free_port
 from tests.project.test_live_guarantee import DIFFERS, scores
 from tests.serving.service_case import edit, wait_until
+from tests.support.classifiers.virtual_service import write_project
 from tests.support.stock_cluster import HTTP_OPTIONS, StockCluster
 
 pytestmark = [pytest.mark.serving, pytest.mark.long]
