@@ -24,7 +24,7 @@ from coe.deploy.wheel import WHEEL
 from coe.errors import InvalidInput, Problem
 from coe.members.servers.command import SERVERS_FOLDER
 from coe.serving.cluster import capabilities
-from coe.serving.cluster.contents import LOCK, REQUIREMENTS
+from coe.serving.cluster.needed_files import LOCK, REQUIREMENTS
 from coe.serving.cluster.node_groups import FOLDER, ClusterSetup, cluster_name
 from coe.serving.cluster.package import IN_IMAGE, NOT_CONTENT
 from coe.types.servers import AnyPlan

@@ -23,8 +23,9 @@ from coe.project.folder import Notify
 from coe.project.model_files import ModelFiles
 from coe.project.project_data import ProjectData
 from coe.project.withheld_cells import WithheldCells
-from coe.serving.cluster.contents import has_secret_name, is_vocabulary, texts_in
 from coe.serving.cluster.ignore_file import IGNORE, IgnoreFile
+from coe.serving.cluster.needed_files import is_vocabulary, texts_in
+from coe.serving.cluster.secret_files import has_secret_name
 
 MAX_SHOWN = 5
 REMEDY = "compute what the code needs beforehand, such as a mean, read secrets when it runs, and save the project again"

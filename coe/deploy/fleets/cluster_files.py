@@ -26,7 +26,7 @@ from coe.members.remote import is_uri
 from coe.project.approval import Approved, approve
 from coe.project.code_packages import STAGED
 from coe.project.folder import location
-from coe.serving.cluster.contents import LOCK, REQUIREMENTS
+from coe.serving.cluster.needed_files import LOCK, REQUIREMENTS
 from coe.serving.cluster.node_groups import TOKENS_THERE, extras, gate_files
 from coe.types import BearerTokens, Member, Placement, Plan
 from coe.types.fleets import FleetPlan

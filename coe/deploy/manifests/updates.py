@@ -13,7 +13,7 @@ from typing import Any
 import yaml
 
 from coe.deploy.image import PROGRAM
-from coe.serving.cluster.contents import REQUIREMENTS
+from coe.serving.cluster.needed_files import REQUIREMENTS
 from coe.utils.release import code_digest, release_id
 
 

@@ -31,8 +31,8 @@ from coe.project.running import Where
 from coe.project.services import Service, on_nodes
 from coe.project.store_entries import LEDGER
 from coe.router.scaling import node_bounds
-from coe.serving.cluster.contents import REQUIREMENTS
 from coe.serving.cluster.deployment_packages import file_references as file_references
+from coe.serving.cluster.needed_files import REQUIREMENTS
 from coe.serving.cluster.node_groups import ALL_ADDRESSES, LOOPBACKS, api_keys, listens_on
 from coe.serving.cluster.package import IN_IMAGE, left_out
 from coe.types import Offer, Plan

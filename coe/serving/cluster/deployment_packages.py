@@ -7,7 +7,8 @@ from pathlib import Path
 from typing import Any
 
 from coe.router.balancing import ROUTER
-from coe.serving.cluster.contents import LOCK, REQUIREMENTS, Contents, is_spoken_of, needed_files
+from coe.serving.cluster.contents import Contents
+from coe.serving.cluster.needed_files import LOCK, REQUIREMENTS, is_mentioned, needed_files
 from coe.serving.cluster.node_groups import gate_files
 from coe.types import Plan
 
@@ -34,9 +35,9 @@ def shares(folder: Path, found: Contents, named: Mapping[str, object]) -> dict[s
     shared = {}
     for name, (files, words) in own.items():
         has_code = any(path.suffix == ".py" for path in files)
-        spoken_of = {path for path in needed - files if is_spoken_of(path, words)}
+        mentioned = {path for path in needed - files if is_mentioned(path, words)}
         others = [path for path in there if path not in needed] if has_code else []
-        shared[name] = Contents(tuple(sorted(files | spoken_of)), tuple(others), ())
+        shared[name] = Contents(tuple(sorted(files | mentioned)), tuple(others), ())
     return shared
 
 
@@ -45,7 +46,7 @@ def model_files(folder: Path, paths: Collection[Path], named: Mapping[str, objec
     known: set[str] = set()
     while True:
         needed, words = needed_files(folder, paths, [*named.values(), *known])
-        mentioned = {path.as_posix() for path in paths if is_spoken_of(path, words)}
+        mentioned = {path.as_posix() for path in paths if is_mentioned(path, words)}
         if mentioned <= known:
             return needed
         known |= mentioned
