@@ -240,7 +240,7 @@ def test_whatever_runs_or_packages_a_cascade_takes_an_approved_plan():
             if called & steps and not names & {"Approved", "approved"}:
                 unapproved.add(path.relative_to(package).as_posix())
 
-    assert unapproved == {"estimator/inference.py", "gateway/hosting/kind.py"}, "these have no project of classifiers"
+    assert unapproved == {"estimator/inference.py", "gateway/hosting/cluster_files.py"}, "these have no classifiers"
 
 
 def test_nothing_else_builds_an_approved_plan():
