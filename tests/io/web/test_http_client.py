@@ -15,7 +15,7 @@ from cryptography import x509
 from cryptography.hazmat.primitives import hashes, serialization
 from cryptography.hazmat.primitives.asymmetric import ec
 
-from coe.io.web.http_client import ConnectionLost, HttpConnectionPool, TimedOut
+from coe.io.web.http_client import BUFFERED_BYTES, ConnectionLost, HttpConnectionPool, TimedOut
 
 
 @pytest.mark.parametrize("length", [(), ((b"content-length", b"200000"),)], ids=["chunked", "of a known length"])
@@ -191,14 +191,15 @@ def exchange(reply, *, closes=False, body=b"{}", times=1):
     async def ask():
         server = await asyncio.start_server(answer, "127.0.0.1", 0)
         pool = HttpConnectionPool(f"http://127.0.0.1:{server.sockets[0].getsockname()[1]}")
-        for _ in range(times):
-            try:
+        try:
+            for _ in range(times):
                 async for chunk in await pool.request(b"POST", b"/a%2Fb/../c?d=%20", (), body, timeout_s=0.3):
                     seen.append(chunk)
-            except ConnectionLost as error:
-                seen.append(error)
-        await pool.close()
-        server.close()
+        except ConnectionLost as error:
+            seen.append(error)
+        finally:
+            await pool.close()
+            server.close()
 
     asyncio.run(ask())
     return heads, seen
@@ -227,8 +228,9 @@ def test_a_broken_reply_is_an_error_that_may_be_billed_and_is_not_repeated(reply
     assert seen[-1].may_have_arrived
 
 
-def test_a_silent_server_times_out():
-    _, (error,) = exchange(b"")
+@pytest.mark.parametrize("size", [2, BUFFERED_BYTES, 30_000_000], ids=["tiny", "buffered", "stalled"])
+def test_a_silent_server_times_out(size):
+    _, (error,) = exchange(b"", body=bytes(size))
 
     assert isinstance(error, TimedOut)
     assert error.may_have_arrived
