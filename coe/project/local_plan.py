@@ -71,7 +71,7 @@ def on_this_machine(plan: Plan, gpus: Sequence[GpuGroup] = (), cpu_only: Collect
     placements += [p.model_copy(update={"node_type": router.node_type}) for p in plan.placements if p.api is not None]
     placements.sort(key=lambda p: [planned.member for planned in plan.placements].index(p.member))
 
-    nodes = tuple(map(one_node_of, priced))
+    nodes = tuple(map(PlannedNodes.of, priced))
     return plan.model_copy(
         update={
             "placements": tuple(placements),
@@ -81,12 +81,6 @@ def on_this_machine(plan: Plan, gpus: Sequence[GpuGroup] = (), cpu_only: Collect
             "standbys": (),
         }
     )
-
-
-def one_node_of(offer: Offer) -> PlannedNodes:
-    """Return the entry of `Plan.nodes` for a single node."""
-    facts = offer.model_dump(include={"node_type", "usd_per_hour", "market", "source", "date"})
-    return PlannedNodes(count=1, **facts)
 
 
 def gpu_notes(planned: Plan, local: Plan) -> Iterator[str]:

@@ -263,6 +263,11 @@ class PlannedNodes(FrozenModel):
     source: str
     date: Day
 
+    @classmethod
+    def of(cls, offer: Offer, count: int = 1) -> Self:
+        """Return a number of nodes at an offer's price."""
+        return cls(count=count, **offer.model_dump(include=set(cls.model_fields)))
+
 
 class Standby(FrozenModel):
     """A model's fallback on another instance type, which an autoscaled service deploys with zero replicas.

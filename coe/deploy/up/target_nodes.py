@@ -15,7 +15,6 @@ from coe.deploy.up.this_machine import plan_for_running_nodes
 from coe.errors import Infeasible, InvalidInput, Unavailable
 from coe.project.check.plan_text import node_list
 from coe.project.folder import Notify
-from coe.project.local_plan import one_node_of
 from coe.project.offers import is_cluster, named_offers
 from coe.serving.cluster import node_notes, service
 from coe.serving.cluster.labels import NODE_TYPE_LABEL
@@ -24,7 +23,7 @@ from coe.serving.cluster.node_types import declared_offer, declared_offers
 from coe.serving.cluster.nodes import Matching, Node, Places, possible_offers
 from coe.serving.cluster.small_nodes import needs_new_placement, obstacles
 from coe.serving.occupancy import connected_nodes, match_connected
-from coe.types import Offer, Plan
+from coe.types import Offer, Plan, PlannedNodes
 
 ADD_NODES = "Add them, or pass local=true to run every model on one machine."
 
@@ -165,7 +164,7 @@ def _types_in_cluster(source: Deployable, nodes: Sequence[Node]) -> list[Offer]:
 def with_router_on(plan: Plan, head: Offer) -> Plan:
     """Return a plan with its router on an additional node, which the baseline would need on this cluster too."""
     router = plan.router.model_copy(update={"node_type": head.node_type})
-    nodes = (one_node_of(head), *plan.nodes)
+    nodes = (PlannedNodes.of(head), *plan.nodes)
     fees = [line for line in plan.allocation_lines if line.unit != "node-h"]
 
     changes = {

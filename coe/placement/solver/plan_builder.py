@@ -165,18 +165,7 @@ def _router_placement(placed: PlacedCandidate, offer: Offer) -> RouterPlacement:
 def _planned_nodes(placed: PlacedCandidate, prices: Prices) -> tuple[PlannedNodes, ...]:
     """Return the rented nodes, including those of the routers, in the order of the price list."""
     counts = placed.solution.nodes
-    return tuple(
-        PlannedNodes(
-            node_type=offer.node_type,
-            count=counts[offer.node_type],
-            usd_per_hour=offer.usd_per_hour,
-            market=offer.market,
-            source=offer.source,
-            date=offer.date,
-        )
-        for offer in prices.offers
-        if counts.get(offer.node_type)
-    )
+    return tuple(PlannedNodes.of(offer, count) for offer in prices.offers if (count := counts.get(offer.node_type)))
 
 
 def _placements(placed: PlacedCandidate, inputs: PlanningInputs) -> tuple[Placement, ...]:
