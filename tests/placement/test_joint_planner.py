@@ -5,6 +5,7 @@ from __future__ import annotations
 import asyncio
 from collections import defaultdict
 from dataclasses import replace
+from unittest.mock import Mock
 
 import numpy as np
 import pytest
@@ -14,13 +15,15 @@ from coe.cost.money import monthly
 from coe.cost.node_room import model_vcpus
 from coe.cost.paid_capacity import idle_nodes
 from coe.errors import Infeasible
-from coe.placement.joint import layouts
+from coe.placement.joint import layouts, planner, program
 from coe.placement.joint.planner import Tenant, plan_fleet
+from coe.placement.joint.slots import Processes
 from coe.placement.queueing import Estimate
 from coe.placement.request import SPLIT, PlanRequest, single_model_cascade
 from coe.placement.schedule import schedule
 from coe.placement.simulator.shared_gpus import SharedGpu, TimeSlice
 from coe.placement.simulator.virtual_clock import run_virtually
+from coe.placement.solver.candidates import build_candidate
 from coe.placement.solver.packing import pack_nodes
 from coe.placement.solver.pins import Pin
 from coe.types import Cascade, Profiles, Scaling, Tier
@@ -120,6 +123,30 @@ def test_a_layout_that_the_estimate_overrates_fails_its_simulation_and_is_replac
     (placement,) = planned(*tenants).tenants["tight"].plan.placements
 
     assert placement.share >= 0.25
+
+
+def test_parts_that_miss_the_slo_in_short_runs_never_reach_the_program(monkeypatch):
+    tenants = (tenant("tight", latency_s=0.025), *(tenant(f"p{n}") for n in range(4)))
+    monkeypatch.setattr(layouts, "estimate_latency", lambda *_: Estimate(0.024, 1))
+    monkeypatch.setattr(planner, "choose", Mock(wraps=program.choose))
+
+    (placement,) = planned(*tenants, has_saving=False).tenants["tight"].plan.placements
+
+    assert placement.share >= 0.25
+    assert planner.choose.call_count == 1
+
+
+def test_nodes_that_only_a_mix_of_layouts_fits_on_are_not_rented():
+    request = tenant("any").request
+    on_gpus = layouts.Part([Processes(T4, True, 0.25, np.array([5]))])
+    on_vcpus = layouts.Part([Processes(CPU, False, 1.0, np.array([20]))])
+    layout = layouts.Layout(build_candidate(LARGE, request), [[on_gpus, on_vcpus]], router_cores=0.0)
+
+    # Four fifths of the project would fit on one GPU, and the rest on one CPU node.
+    selection = program.choose([program.Options(request.workload, [layout])], [T4, CPU], np.ones(1))
+
+    rented = {node_type: nodes.item() for node_type, nodes in selection.nodes.items()}
+    assert rented == {"g4dn.xlarge": 0, "c7i.xlarge": 5}
 
 
 def test_a_cascade_is_chosen_only_if_it_saves_a_node():

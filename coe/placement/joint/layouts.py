@@ -24,8 +24,10 @@ from coe.types import Cascade, FloatArray, Offer, Plan, Workload
 _MAX_CASCADES = 4
 _MAX_SLOTS = 12
 """The most fractions of a device that one model takes. Beyond that, whole devices waste little."""
-_SPARE_FACTORS = (1.0, 1.5, 2.5)
+_SPARE_FACTORS = (1.0, 1.2, 1.5, 2.0, 2.5)
 """The multiples of the fewest replicas that are tried, while a tier is slow."""
+_MIN_SPEEDUP = 0.9
+"""The factor on a tier's latency for which more replicas are worth a variable in the program."""
 
 _Slot = tuple[Pool, float]
 _Columns = Mapping[int, int]
@@ -185,28 +187,42 @@ class _TierPlacer:
                 yield from self._parts_of(tier, columns)
 
     def _parts_of(self, tier: int, columns: Sequence[_Columns]) -> Iterator[Part]:
-        """Yield the placement with the fewest replicas, and those with more while the tier is slow."""
+        """Yield the placement with the fewest replicas, and faster ones with more while the tier is slow."""
         problem = self._problem
-        sizes = sorted(set.intersection(*map(set, columns)))
-        if not sizes:
-            return
+        tier_limit_s = problem.latency_s / len(problem.path)
 
-        is_on_path = tier in problem.path
-        limit_s = problem.latency_s / len(problem.path)
-        fast = [size for size in sizes if max(problem.columns[c[size]].latency_s[0] for c in columns) <= 2 * limit_s]
-        size = max(fast, default=sizes[0])
-        fewest = {c[size]: problem.enough_replicas(problem.columns[c[size]]) for c in columns}
-
-        for factor in _SPARE_FACTORS:
-            replicas = {number: math.ceil(factor * count) for number, count in fewest.items()}
+        limit_s = problem.latency_s
+        for size, replicas in self._sizings(columns, tier_limit_s):
             if any(0 < problem.columns[number].share < 1 and count > _MAX_SLOTS for number, count in replicas.items()):
                 return
 
-            latency_s = self._latency_s(tier, columns, size, replicas) if is_on_path else 0.0
-            if latency_s <= problem.latency_s:
+            latency_s = self._latency_s(tier, columns, size, replicas) if tier in problem.path else 0.0
+            if latency_s <= limit_s:
                 yield self._part(replicas, latency_s)
-            if latency_s <= limit_s / 2:
+                limit_s = _MIN_SPEEDUP * latency_s
+            if latency_s <= tier_limit_s / 2:
                 return
+
+    def _sizings(self, columns: Sequence[_Columns], tier_limit_s: float) -> list[tuple[int, dict[int, int]]]:
+        """Return batch sizes with their replicas by column, the fewest first.
+
+        A full batch fits into the tier's equal part of the SLO, or into the whole SLO if that saves replicas.
+        """
+        problem = self._problem
+        sizes = sorted(set.intersection(*map(set, columns)))
+        if not sizes:
+            return []
+
+        def largest_within(limit_s: float) -> int:
+            bounds_s = {size: max(problem.columns[c[size]].latency_s[0] for c in columns) for size in sizes}
+            return max((size for size in sizes if bounds_s[size] <= 2 * limit_s), default=sizes[0])  # of two batches
+
+        usual, largest = largest_within(tier_limit_s), largest_within(problem.latency_s)
+        by_total = {}
+        for size, factor in product([usual, largest], _SPARE_FACTORS):
+            replicas = {c[size]: math.ceil(factor * problem.enough_replicas(problem.columns[c[size]])) for c in columns}
+            by_total.setdefault(sum(replicas.values()), (size, replicas))
+        return [by_total[total] for total in sorted(by_total)]
 
     def _latency_s(self, tier: int, columns: Sequence[_Columns], size: int, replicas: Mapping[int, int]) -> float:
         problem = self._problem

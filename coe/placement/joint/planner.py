@@ -1,6 +1,6 @@
 """The joint planner: from the projects' separate plans to a `FleetPlan`.
 
-1. Each project gets its layouts. One that is running unchanged has only its plan.
+1. Each project gets the layouts that pass short simulations. One that is running unchanged has only its plan.
 2. The program picks the cheapest combination.
 3. Each pick is simulated. One that fails must be faster in the next round, and is dropped after a few.
 """
@@ -20,7 +20,7 @@ from coe.placement.acceptance import Judge
 from coe.placement.joint.layouts import Layout, cascades_to_try, plan_layout, shared_offers, slot_layouts
 from coe.placement.joint.month import Rental, load_levels, separate_rental, shared_nodes, shared_rental
 from coe.placement.joint.program import Choice, Options, choose
-from coe.placement.joint.tenant_plans import completed, simulated_plan
+from coe.placement.joint.tenant_plans import completed, screened, simulated_plan
 from coe.placement.request import PlanRequest
 from coe.types import FloatArray, Offer, Plan, PlannedNodes
 from coe.types.fleets import FleetPlan, FleetSaving, TenantPlan
@@ -88,14 +88,11 @@ def plan_fleet(
         parts[folder] = TenantPlan(plan=plan, alone_usd=monthly(tenant.alone).usd, inputs=tenant.inputs)
 
     peak = placed.rental.peak
-    fields = set(PlannedNodes.model_fields) - {"count"}
     at_rest = shared_nodes(placed.plans, [tenant.request for tenant in projects], [np.zeros(1)] * len(projects))
     return FleetPlan(
         name=name,
         tenants=parts,
-        nodes=tuple(
-            PlannedNodes(count=n, **o.model_dump(include=fields)) for o in offers if (n := peak.get(o.node_type))
-        ),
+        nodes=tuple(PlannedNodes.of(offer, count) for offer in offers if (count := peak.get(offer.node_type))),
         min_nodes={node_type: int(nodes[0]) for node_type, nodes in at_rest.items()},
         head=placed.head,
         offers=tuple(offer for offer in offers if peak.get(offer.node_type) or offer.paid),
@@ -126,8 +123,8 @@ def _place(tenants: Sequence[Tenant], offers: Sequence[Offer]) -> _Placed | None
     judges = [Judge(request) for request in requests]
     weights, loads = load_levels(requests)
     options = [
-        Options(tenant.request.workload, _layouts(tenant, request, load), is_fixed=tenant.fixed is not None)
-        for tenant, request, load in zip(tenants, requests, loads, strict=True)
+        Options(tenant.request.workload, _layouts(tenant, request, load, judge), is_fixed=tenant.fixed is not None)
+        for tenant, request, load, judge in zip(tenants, requests, loads, judges, strict=True)
     ]
 
     chosen = None
@@ -157,13 +154,13 @@ def _slot_request(tenant: Tenant, offers: tuple[Offer, ...]) -> PlanRequest:
     return replace(request, model_utilization=request.scaling.target_utilization or chosen)
 
 
-def _layouts(tenant: Tenant, request: PlanRequest, rate_per_s: FloatArray) -> list[Layout]:
+def _layouts(tenant: Tenant, request: PlanRequest, rate_per_s: FloatArray, judge: Judge) -> list[Layout]:
     if tenant.fixed is not None:
         return [plan_layout(tenant.fixed, request, rate_per_s)]
 
     alone = tenant.alone
     cascades = request.cascades if tenant.is_baseline else cascades_to_try(request, alone)
-    layouts = [layout for cascade in cascades for layout in slot_layouts(cascade, request, rate_per_s)]
+    layouts = [screened(layout, judge) for cascade in cascades for layout in slot_layouts(cascade, request, rate_per_s)]
 
     is_own_baseline = alone.cascade.tiers == cascades[0].tiers and request.profiles is not request.baseline_profiles
     if is_own_baseline or not tenant.is_baseline:

@@ -6,7 +6,9 @@
                 the single routers fit on the head node together
                 the nodes of each type hold its GPUs, vCPUs and memory at each level, and are within the quotas
 
-A second solve takes the most accurate layouts among those of the lowest cost.
+The solver is slow on all of that at once, so there are two steps. The first finds the nodes, while projects may mix
+their layouts and parts. Its cost is a lower bound. The second takes the most accurate layouts that fit on those nodes,
+and also replaces any that fail their simulations. Only if none fit is the whole program solved.
 """
 
 from __future__ import annotations
@@ -14,6 +16,7 @@ from __future__ import annotations
 from collections import defaultdict
 from collections.abc import Iterable, Sequence
 from dataclasses import dataclass
+from functools import partial
 from typing import NamedTuple
 
 import numpy as np
@@ -87,10 +90,11 @@ class Choice(NamedTuple):
 
 
 class Selection(NamedTuple):
-    """A solution: the head, each project's choice, and the mean invoice."""
+    """A solution: the head, each project's choice, the nodes of each type at each level, and the mean invoice."""
 
     head: Head
     choices: list[Choice]
+    nodes: dict[str, FloatArray]
     usd_per_hour: float
 
 
@@ -103,19 +107,31 @@ def choose(
         projects: The layouts of each project.
         offers: The instance types.
         weights: The levels' parts of the time.
-        earlier: The result before some layouts were restricted. Its cost is tried first, since none is lower.
+        earlier: The result before some layouts were restricted. Its nodes are tried first, since none cost less.
     """
     if not all(project.layouts for project in projects):
         return None
 
-    if earlier is not None and (same := _Program(projects, offers, weights).preferred(earlier.usd_per_hour)):
+    program = partial(_Program, projects, offers, weights)
+    if earlier is not None and (same := program().preferred(earlier)):
         return same
-    return _Program(projects, offers, weights).cheapest()
+
+    bound = program(may_mix=True).cheapest()
+    if bound is None:
+        return None
+    if at_bound := program().preferred(bound):
+        return at_bound
+
+    cheapest = program().cheapest()
+    return cheapest and (program().preferred(cheapest) or cheapest)
 
 
 class _Program:
-    def __init__(self, projects: Sequence[Options], offers: Sequence[Offer], weights: FloatArray) -> None:
+    def __init__(
+        self, projects: Sequence[Options], offers: Sequence[Offer], weights: FloatArray, *, may_mix: bool = False
+    ) -> None:
         self._projects = projects
+        self._may_mix = may_mix
         self._levels = len(weights)
         self._model = LinearModel()
         self._usd_per_hour: _Terms = []
@@ -143,14 +159,17 @@ class _Program:
 
     def cheapest(self) -> Selection | None:
         result = self._model.minimize(self._objective(self._usd_per_hour), _OPTIONS)
-        if result.x is None:
-            return None
-        return self.preferred(result.fun) or self._selection(result.x, result.fun)
+        return None if result.x is None else self._selection(result.x, result.fun)
 
-    def preferred(self, usd_per_hour: float) -> Selection | None:
-        self._model.add_constraint(self._usd_per_hour, upper=usd_per_hour + _TOLERANCE)
+    def preferred(self, limit: Selection) -> Selection | None:
+        """Return the most accurate selection within the nodes and the cost of another."""
+        for node_type, counts in limit.nodes.items():
+            for variable, count in zip(self._nodes[node_type], counts, strict=True):
+                self._model.upper_bounds[variable] = count
+        self._model.add_constraint(self._usd_per_hour, upper=(1 + _TOLERANCE) * limit.usd_per_hour + _TOLERANCE)
+
         result = self._model.minimize(self._objective(self._preferences), _OPTIONS)
-        return None if result.x is None else self._selection(result.x, usd_per_hour)
+        return None if result.x is None else self._selection(result.x, limit.usd_per_hour)._replace(nodes=limit.nodes)
 
     def _selection(self, values: FloatArray, usd_per_hour: float) -> Selection:
         choices = []
@@ -158,7 +177,10 @@ class _Program:
             layout = max(project.layouts, key=lambda layout: values[self._layouts[layout]])
             parts = (max(tier, key=lambda part: values[self._parts[part]]) for tier in layout.parts)
             choices.append(Choice(layout, tuple(parts)))
-        return Selection(max(self._heads, key=lambda head: values[self._heads[head]]), choices, usd_per_hour)
+
+        head = max(self._heads, key=lambda head: values[self._heads[head]])
+        nodes = {node_type: values[variables].round() for node_type, variables in self._nodes.items()}
+        return Selection(head, choices, nodes, usd_per_hour)
 
     def _objective(self, terms: _Terms) -> FloatArray:
         objective = np.zeros(self._model.num_variables)
@@ -191,7 +213,7 @@ class _Program:
         in_slot: dict[tuple[int, int], _Terms] = defaultdict(list)
 
         for layout in project.layouts:
-            chosen = self._layouts[layout] = model.add_binary()
+            chosen = self._layouts[layout] = model.add_variable(1, integer=not self._may_mix)
             self._usd_per_hour.append((chosen, layout.usd_per_hour))
 
             # The reference model runs today, so it ranks above every cascade.
@@ -218,7 +240,7 @@ class _Program:
             model.add_constraint([*terms, (slot, -1.0)], upper=0)
 
     def _add_part(self, part: Part, workload: Workload) -> int:
-        variable = self._parts[part] = self._model.add_binary()
+        variable = self._parts[part] = self._model.add_variable(1, integer=not self._may_mix)
         self._usd_per_hour.append((variable, part.usd_per_hour))
 
         processes = sum(each.counts[0] for each in part.processes)

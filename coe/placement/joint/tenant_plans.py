@@ -2,7 +2,7 @@
 
 from __future__ import annotations
 
-from collections.abc import Mapping
+from collections.abc import Mapping, Sequence
 from dataclasses import replace
 
 import numpy as np
@@ -16,12 +16,13 @@ from coe.cost.paid_capacity import IDLE_UNIT
 from coe.placement.acceptance import Judge
 from coe.placement.corrections import batch_curves
 from coe.placement.floors import with_floor_for_load, with_full_floor, with_simulated_floor
+from coe.placement.joint.layouts import Layout, Part
 from coe.placement.joint.program import Choice, Head
 from coe.placement.joint.slots import nodes_without_router, router_cores
 from coe.placement.outages import with_outages
 from coe.placement.request import PlanRequest
 from coe.placement.simulator.month import price_month, rent_steps
-from coe.placement.solver.candidates import Candidate, is_valid_without_slo
+from coe.placement.solver.candidates import Candidate, PlacedCandidate, is_valid_without_slo
 from coe.placement.solver.packing import on_cheapest_nodes
 from coe.placement.solver.plan_builder import build_plan
 from coe.router.scaling import nodes_for_replicas
@@ -29,8 +30,33 @@ from coe.types import Plan, PlannedNodes, PredictedCost
 from coe.types.loads import LoadCurve
 
 _NODE_UNITS = ("node-h", IDLE_UNIT)
+_TRUSTED_LATENCY = 0.7
+"""The part of the SLO up to which an estimated latency is not screened."""
 _FLOOR_SHARES = (0.0, 0.25, 0.5, 0.75)
 """The parts of the peak load for which an autoscaled plan may keep its replicas."""
+
+
+def screened(layout: Layout, judge: Judge) -> Layout:
+    """Return a layout without the parts that miss the SLO in short runs, even beside the fastest of the other tiers.
+
+    A part that fails after the program has picked it may cost another solve, which is far slower than these runs.
+    """
+    candidate = layout.source
+    if isinstance(candidate, Plan):
+        return layout
+
+    fastest = [min(parts, key=lambda part: part.latency_s) for parts in layout.parts]
+
+    def may_pass(tier: int, part: Part) -> bool:
+        parts = (*fastest[:tier], part, *fastest[tier + 1 :])
+        if sum(each.latency_s for each in parts) <= _TRUSTED_LATENCY * layout.max_latency_s:
+            return True
+
+        placed = _placed(candidate, parts)
+        return placed is None or judge.screen(placed) <= candidate.workload.latency_s  # another part may be invalid
+
+    kept = [[part for part in parts if may_pass(tier, part)] for tier, parts in enumerate(layout.parts)]
+    return replace(layout, parts=kept)
 
 
 def simulated_plan(choice: Choice, head: Head, request: PlanRequest, alone: Plan, judge: Judge) -> Plan | None:
@@ -39,8 +65,7 @@ def simulated_plan(choice: Choice, head: Head, request: PlanRequest, alone: Plan
     if isinstance(source, Plan):
         plan, nodes = source, nodes_without_router(source)
     else:
-        replicas = {number: count for part in choice.parts for number, count in part.replicas.items()}
-        placed = _accepted_plan(source, replicas, request, judge)
+        placed = _accepted_plan(source, choice.parts, request, judge)
         if placed is None:
             return None
         plan, nodes = placed, {}
@@ -87,15 +112,20 @@ def completed(plan: Plan, request: PlanRequest, alone: Plan) -> Plan:
     return plan.model_copy(update={"batch_curves": batch_curves(plan, request.profiles, request.prices)})
 
 
-def _accepted_plan(
-    candidate: Candidate, replicas: Mapping[int, int], request: PlanRequest, judge: Judge
-) -> Plan | None:
-    """Return the plan of some replicas, if it passes the tests of every plan. The quotas are the fleet's concern."""
+def _placed(candidate: Candidate, parts: Sequence[Part]) -> PlacedCandidate | None:
+    """Return a cascade with a part for each tier, if that is valid apart from the SLO and the fleet's quotas."""
     problem = candidate.problem.without_quotas()
+    replicas = {number: count for part in parts for number, count in part.replicas.items()}
     flows_per_s = {number: (problem.demand_per_s[problem.columns[number].member],) for number in replicas}
-    placed = replace(candidate, problem=problem).with_solution(on_cheapest_nodes(problem, replicas, flows_per_s))
 
-    accepted = judge.accept(placed) if is_valid_without_slo(placed) else None
+    placed = replace(candidate, problem=problem).with_solution(on_cheapest_nodes(problem, replicas, flows_per_s))
+    return placed if is_valid_without_slo(placed) else None
+
+
+def _accepted_plan(candidate: Candidate, parts: Sequence[Part], request: PlanRequest, judge: Judge) -> Plan | None:
+    """Return the plan of some parts, if it passes the tests of every plan."""
+    placed = _placed(candidate, parts)
+    accepted = None if placed is None else judge.accept(placed)
     if accepted is None:
         return None
 
@@ -124,8 +154,7 @@ def _with_router_on(plan: Plan, head: Head, vcpus: float, min_nodes: Mapping[str
 
     used = {placement.node_type for placement in placements}
     offers = {offer.node_type: offer for offer in plan.offers if offer.node_type in used} | {node_type: head.offer}
-    shared_fields = set(PlannedNodes.model_fields) - {"count"}
-    nodes = [PlannedNodes(count=1, **offer.model_dump(include=shared_fields)) for offer in offers.values()]
+    nodes = [PlannedNodes.of(offer) for offer in offers.values()]
 
     changes = {"router": router, "placements": placements, "offers": tuple(offers.values()), "nodes": tuple(nodes)}
     plan = plan.model_copy(update=changes)
