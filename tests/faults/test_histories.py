@@ -22,6 +22,7 @@ SCENARIOS = {
     "good labels and the next share": replace(SHADOW, labels="good"),
     "bad labels and the next share": replace(SHADOW, labels="bad"),
     "labels and then drift": replace(SHADOW, labels="drifting", change=""),
+    "labeled bulk request behind a load test": draw_setting(2255),
     "retried hang": replace(RETRIED, fault="hang"),
     "retried crash": replace(RETRIED, fault="crash"),
     "retried crash with a slow replacement": replace(RETRIED, fault="crash", companions=3, replacement_s=60.0),

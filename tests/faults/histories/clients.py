@@ -33,6 +33,7 @@ class Reply:
     answer: Answer | None
     router: int
     is_test: bool
+    request_items: int
 
 
 class Clients:
@@ -115,10 +116,11 @@ class Clients:
             rows = self._new_rows(REQUEST_ITEMS, confidence=0.97)
             if self._setting.labels == "bad" or (self._setting.labels == "drifting" and not is_labeled):
                 rows = {name: row._replace(truth=1 - row.vote) for name, row in rows.items()}
-            if is_labeled:
-                self.labels |= {name: row.truth for name, row in rows.items()}
 
             await self._ask(rows)
+            if is_labeled:
+                self.labels |= {r.query_id: r.row.truth for r in self.replies if r.answer and r.query_id in rows}
+
             await asyncio.sleep(BUSY_S / 4 / LABELED_REQUESTS)
 
     async def _send_bad_input(self) -> None:
@@ -143,7 +145,7 @@ class Clients:
                 return
 
             replies = [
-                Reply(name, row, answer, router, is_test)
+                Reply(name, row, answer, router, is_test, len(rows))
                 for (name, row), answer in zip(rows.items(), answers, strict=True)
             ]
             self.replies += replies

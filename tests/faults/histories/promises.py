@@ -12,7 +12,7 @@ from coe.ledger.report.sums.audits import audited, audited_by_hour
 from coe.ledger.summing import Tally
 from coe.types.causes import QUEUE_FULL
 from coe.types.records import Answer, Audit
-from tests.faults.histories.clients import REPEATED_ID, Reply
+from tests.faults.histories.clients import REPEATED_ID, REQUEST_ITEMS, Reply
 from tests.faults.histories.draws import FIRST_OF_THREE, LAST, LOOSE, STRICT
 from tests.faults.histories.inputs import BAD_SERIAL
 from tests.faults.histories.world import History
@@ -206,9 +206,22 @@ def other_clients_are_answered(history: History) -> Iterator[str]:
     if setting.tighten and setting.has_uploads:
         excused.update(reply.row.serial for reply in history.replies if _is_degraded_by_full_queue(reply))
 
+    # A tier rejects a bulk request that another would delay by more than the SLO.
+    if setting.labels and setting.has_load_test:
+        excused.update(reply.row.serial for reply in _rejected_bulk(history))
+
     lost = [reply for reply in history.replies if not reply.answer or reply.answer.status != "ok"]
     if innocent := [reply for reply in lost if reply.row.serial not in excused]:
         yield f"{len(innocent)} of {len(history.replies)} queries were lost, first {innocent[0]}; {history.losses}"
+
+
+def _rejected_bulk(history: History) -> Iterator[Reply]:
+    rejected_ids = {
+        record.query_id
+        for record in chain(*history.ledgers)
+        if isinstance(record, Answer) and record.status == "refused" and record.cause.startswith(QUEUE_FULL)
+    }
+    return (r for r in history.replies if r.request_items == REQUEST_ITEMS and r.query_id in rejected_ids)
 
 
 def _is_degraded_by_full_queue(reply: Reply) -> bool:
