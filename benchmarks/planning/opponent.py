@@ -30,7 +30,6 @@ from typing import Any
 
 from benchmarks.figures import publish
 from benchmarks.planning.resumable import add_resume_arguments, run_seeds
-from benchmarks.planning.small_projects import SmallProject
 from coe.cli.console import quiet_solver
 from coe.placement.fleet import cheapest_fleet
 from coe.placement.solver.pins import Pin, Pins
@@ -45,6 +44,7 @@ from tests.support.planning.opponent import (
     search,
     transfer_fees,
 )
+from tests.support.planning.small_projects import SmallProject
 
 MARGIN = 0.05
 

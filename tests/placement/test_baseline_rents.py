@@ -6,7 +6,6 @@ from functools import partial
 import pytest
 
 import coe
-from benchmarks.planning.small_projects import small_project
 from coe.ledger.report.pricing.baseline import compare
 from coe.ledger.report.sums.running_totals import RunningTotals
 from coe.placement.baseline_rents import with_baseline_rents
@@ -14,6 +13,7 @@ from coe.placement.schedule import schedule
 from coe.placement.served_baseline import baseline_inputs, solve_baseline
 from coe.types import Plan
 from coe.types.records import Answer
+from tests.support.planning.small_projects import small_project
 
 pytestmark = pytest.mark.slow
 

@@ -6,7 +6,6 @@ from unittest.mock import Mock
 import numpy as np
 import pytest
 
-from benchmarks.planning.small_projects import TABLE, SmallProject, contested_project, small_project
 from coe.errors import Infeasible, Unavailable
 from coe.placement import acceptance, fleet, fleet_passes
 from coe.placement.fleet import cheapest_fleet
@@ -21,6 +20,7 @@ from coe.types import BatchTiming, Cascade, Prices, Profiles, Scaling, Tier
 from coe.types.loads import LoadCurve
 from tests.support import factories
 from tests.support.planning import opponent
+from tests.support.planning.small_projects import TABLE, SmallProject, contested_project, small_project
 
 pytestmark = pytest.mark.slow
 

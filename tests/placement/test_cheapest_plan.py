@@ -6,7 +6,6 @@ from dataclasses import replace
 import numpy as np
 import pytest
 
-from benchmarks.planning.small_projects import TABLE, SmallProject, small_project
 from coe.cost.capacity import on_node, service_s
 from coe.placement.acceptance import Judge
 from coe.placement.floors import with_simulated_floor
@@ -24,6 +23,7 @@ from coe.placement.solver.wider_search import solve_widely
 from coe.types import BatchTiming, Prices, Profiles, Scaling
 from coe.types.loads import LoadCurve
 from tests.support import factories
+from tests.support.planning.small_projects import TABLE, SmallProject, small_project
 
 pytestmark = pytest.mark.slow
 

@@ -7,7 +7,6 @@ from dataclasses import replace
 import numpy as np
 import pytest
 
-from benchmarks.planning.small_projects import TABLE
 from coe.cascade.evaluate import route
 from coe.ledger.report.reach import measure_reach
 from coe.placement.corrections import corrected_profiles, reweighted, seconds_at
@@ -20,6 +19,7 @@ from coe.types.observations import Observations, ObservedReach
 from tests.support.planning.misestimated import QUERIES, Conditions, draw_project
 from tests.support.planning.replanning import operate
 from tests.support.planning.shared_results import shared_results
+from tests.support.planning.small_projects import TABLE
 
 pytestmark = pytest.mark.slow
 

@@ -4,11 +4,11 @@ from dataclasses import replace
 
 import pytest
 
-from benchmarks.planning.small_projects import benchmark_project
 from coe.placement.effort import Effort
 from coe.placement.fleet import cheapest_fleet
 from coe.placement.solver.plan_builder import build_plan
 from tests.support.planning import opponent
+from tests.support.planning.small_projects import benchmark_project
 
 PROJECT = benchmark_project(21001)
 WITHIN_BOUND = replace(PROJECT.request, effort=Effort.BOUND)

@@ -5,7 +5,6 @@ from dataclasses import replace
 
 import pytest
 
-from benchmarks.planning.small_projects import contested_project
 from coe.placement.simulator.month import running_replicas
 from coe.types import Scaling
 from coe.types.loads import LoadCurve
@@ -13,6 +12,7 @@ from tests.support.planning.hard_projects import draw_project
 from tests.support.planning.mixed_projects import mixed_project
 from tests.support.planning.month_projects import month_plan, month_project
 from tests.support.planning.price_laws import LAWS, apply_edit, compare, compare_in_folders, invoice_usd
+from tests.support.planning.small_projects import contested_project
 from tests.support.published_data import DATA, needs_data
 
 PROTEUS = "throughput_proteus/aggregate_profiled.csv"

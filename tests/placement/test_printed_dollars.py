@@ -7,7 +7,6 @@ from dataclasses import replace
 
 import pytest
 
-from benchmarks.planning.small_projects import small_project
 from coe.cost.money import monthly
 from coe.errors import Infeasible
 from coe.ledger.report.pricing.baseline import downsized_month
@@ -18,6 +17,7 @@ from coe.placement.solver.pins import Pin
 from coe.types import Scaling
 from coe.types.loads import LoadCurve
 from tests.support.planning.month_projects import month_plan, month_project, month_usd
+from tests.support.planning.small_projects import small_project
 
 pytestmark = pytest.mark.slow
 

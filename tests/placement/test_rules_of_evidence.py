@@ -8,7 +8,6 @@ from functools import partial
 import numpy as np
 import pytest
 
-from benchmarks.planning.small_projects import TABLE, SmallProject, scaled_profiles
 from coe import machines
 from coe.cost.money import idle_usd_per_hour
 from coe.ledger.report.pricing.baseline import compare
@@ -36,6 +35,7 @@ from coe.types.shift import ShiftStatus
 from coe.types.sizes import ItemSizes, SizeCurve, WorkBySize
 from coe.types.sums import HOUR_S, RouterFacts
 from tests.support import factories
+from tests.support.planning.small_projects import TABLE, SmallProject, scaled_profiles
 
 pytestmark = pytest.mark.slow
 

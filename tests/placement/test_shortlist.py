@@ -7,13 +7,13 @@ from dataclasses import replace
 import pytest
 
 import coe
-from benchmarks.planning.small_projects import small_project
 from coe.placement import fleet_entries, fleet_passes
 from coe.placement.effort import Effort
 from coe.placement.fleet import cheapest_fleet
 from coe.placement.solver import shortlist
 from coe.placement.solver.candidates import build_candidate
 from coe.placement.solver.shortlist import on_node_types, shortlisted
+from tests.support.planning.small_projects import small_project
 
 
 def whole_cloud(seed, **quotas):

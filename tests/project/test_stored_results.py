@@ -10,7 +10,6 @@ from dataclasses import replace
 import pytest
 
 import coe
-from benchmarks.planning.small_projects import small_project
 from coe.cascade.reduced import ReducedCascades
 from coe.errors import Infeasible
 from coe.opening import kind_of
@@ -24,6 +23,7 @@ from coe.project.stages.stored_advice import unless_known_infeasible
 from coe.types import Scaling
 from coe.types.fingerprints import fingerprint_of
 from coe.types.loads import LoadCurve
+from tests.support.planning.small_projects import small_project
 from tests.support.planning.timed_starter import encoder_timings, write_project
 
 CHECK = """

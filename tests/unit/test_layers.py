@@ -197,6 +197,18 @@ def test_the_pure_half_imports_no_models_and_no_ledger_files() -> None:
     assert not wrong
 
 
+def test_tests_import_nothing_from_benchmarks() -> None:
+    """What both need belongs in `tests/support/`, and a benchmark's own tests in `benchmarks/tests/`."""
+    wrong = {
+        f"{module_of(path)} imports {module}"
+        for path in (ROOT / "tests").rglob("*.py")
+        if "benchmarks" in path.read_text(encoding="utf-8")
+        for module in imports(path, for_types=True)
+        if module.partition(".")[0] == "benchmarks"
+    }
+    assert not wrong
+
+
 def test_only_entry_points_lie_at_the_top() -> None:
     modules = {path.stem for path in PACKAGE.glob("*.py")}
     assert modules == {"__init__", "__main__", "api", "errors", "opening", "serve"}

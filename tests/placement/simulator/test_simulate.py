@@ -11,7 +11,6 @@ from unittest.mock import Mock
 import numpy as np
 import pytest
 
-from benchmarks.planning.small_projects import scaled_profiles
 from coe.cascade.evaluate import evaluate
 from coe.cli.main import run
 from coe.cost.model import usd_per_busy_s
@@ -32,6 +31,7 @@ from coe.types import Failures, Link, NodeLoss, Profiles, Scenario, Sites, Workl
 from coe.types.records import Answer, BatchRun
 from coe.types.workloads import Budget
 from tests.support import factories, hosted_case, plan_case
+from tests.support.planning.small_projects import scaled_profiles
 
 TABLE = factories.table(n=2000)
 SAMPLE = TABLE.split("certification")

@@ -15,10 +15,10 @@ from pathlib import Path
 import numpy as np
 
 import coe
-from benchmarks.planning.small_projects import CPU_TYPES, GPU_SPEEDS, GPU_TYPES, SmallProject, benchmark_project
 from coe.placement.request import single_model_cascade
 from coe.types import BatchTiming, Cascade, Profile, Profiles, Tier
 from tests.support import factories
+from tests.support.planning.small_projects import CPU_TYPES, GPU_SPEEDS, GPU_TYPES, SmallProject, benchmark_project
 
 FIRST_HARD_SEED = 30_000
 KINDS = ("CPU fleet", "tight SLO", "four tiers", "estimated times", "measured profiles")

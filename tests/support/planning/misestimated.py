@@ -8,14 +8,6 @@ from typing import Any, NamedTuple
 import numpy as np
 
 import coe
-from benchmarks.planning.small_projects import (
-    CPU_TYPES,
-    GPU_TYPES,
-    TABLE,
-    SmallProject,
-    contested_project,
-    scaled_profiles,
-)
 from coe.cascade.evaluate import route
 from coe.cost.estimate import COUNTED_ERROR, HEADROOM
 from coe.ledger.report.summarise import gather
@@ -31,6 +23,14 @@ from coe.placement.simulator.figures import placements_of
 from coe.types import BatchTiming, FloatArray, IntArray, Plan, Profile, Profiles
 from coe.types.observations import Observations, ObservedReach
 from coe.types.tables import PredictionTable
+from tests.support.planning.small_projects import (
+    CPU_TYPES,
+    GPU_TYPES,
+    TABLE,
+    SmallProject,
+    contested_project,
+    scaled_profiles,
+)
 
 DAYS = 30
 FACTORS = (0.4, 2.5)

@@ -10,7 +10,6 @@ from typing import Literal
 import numpy as np
 
 import coe
-from benchmarks.planning.small_projects import CPU_TYPES, SmallProject, contested_project, escalated_per_s, with_link
 from coe.cost.deployments import planned_timing, queued_timing, replica_capacity, with_capacity
 from coe.cost.fees import HOSTED
 from coe.placement.request import PlanRequest
@@ -22,6 +21,7 @@ from coe.types.hardware import ServerScaling
 from coe.types.loads import LoadCurve
 from coe.types.plan_parts import deployment_api
 from tests.support import factories
+from tests.support.planning.small_projects import CPU_TYPES, SmallProject, contested_project, escalated_per_s, with_link
 
 FIRST_MIXED_SEED = 200_000
 KINDS = ("own replicas", "application", "API", "link that binds", "link")

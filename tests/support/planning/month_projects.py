@@ -10,7 +10,6 @@ from pathlib import Path
 
 import numpy as np
 
-from benchmarks.planning.small_projects import SmallProject, small_project
 from coe.cost.instance_types import as_spot
 from coe.cost.money import monthly_invoice_usd
 from coe.cost.paid_capacity import named_by_market
@@ -22,6 +21,7 @@ from coe.project.load.settings import LoadSettings
 from coe.types import Plan, Prices
 from coe.types.loads import LoadCurve
 from tests.support.planning.hard_projects import FIRST_HARD_SEED, draw_project
+from tests.support.planning.small_projects import SmallProject, small_project
 
 MARKETS = ("on demand", "quota", "spot", "reserved")
 TRACE_SHARE = 0.25

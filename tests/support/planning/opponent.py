@@ -9,7 +9,6 @@ from collections import Counter
 from collections.abc import Iterator, Sequence
 from dataclasses import dataclass, field, replace
 
-from benchmarks.planning.small_projects import SmallProject
 from coe.cost.capacity import holds_gpu_process, replica_gib, routers_needed, service_s
 from coe.cost.node_room import head_gib, usable_gib
 from coe.placement.acceptance import Judge
@@ -18,6 +17,7 @@ from coe.placement.fleet import cheapest_fleet
 from coe.placement.solver.plan_builder import build_plan
 from coe.types import Cascade, Link, Offer, Placement, Plan, Prices, Profile, Sites
 from coe.types.hardware import FamilyQuota
+from tests.support.planning.small_projects import SmallProject
 
 DRAWS = 1500
 SIMULATIONS = 60

@@ -13,7 +13,6 @@ from typing import NamedTuple
 import numpy as np
 
 import coe
-from benchmarks.planning.small_projects import CPU_TYPES, GPU_TYPES, SmallProject, scaled_profiles
 from coe.cost.machines import name_of
 from coe.cost.model import HOURS_PER_MONTH
 from coe.placement.request import single_model_cascade
@@ -25,6 +24,7 @@ from tests.support.planning.mixed_projects import (
 )
 from tests.support.planning.month_projects import month_plan, month_usd
 from tests.support.planning.project_folders import EXTRA_MODEL, plan_in_folder
+from tests.support.planning.small_projects import CPU_TYPES, GPU_TYPES, SmallProject, scaled_profiles
 
 LAWS = ("faster model", "lower load", "lower price", "looser SLO", "one more type", "twice the load")
 EQUALITIES = ("idle limit", "other owner", "other names")

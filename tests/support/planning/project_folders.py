@@ -10,11 +10,11 @@ import numpy as np
 import yaml
 
 import coe
-from benchmarks.planning.small_projects import SmallProject
 from coe.cost.machines import name_of
 from coe.cost.money import monthly, monthly_invoice_usd
 from coe.errors import Infeasible
 from tests.support import factories
+from tests.support.planning.small_projects import SmallProject
 
 EXTRA_MODEL = "extra"
 """A recorded model that no drawn project has."""

@@ -10,7 +10,6 @@ from dataclasses import dataclass, replace
 from functools import cached_property
 
 import coe
-from benchmarks.planning.small_projects import scaled_profiles, small_project
 from coe.errors import Infeasible
 from coe.placement.effort import Effort
 from coe.placement.request import PlanRequest
@@ -23,6 +22,7 @@ from coe.serving.cluster.private_api import BuiltApplication, build_app
 from coe.serving.cluster.replica_memory import MEMORY_LABEL, declared_bytes
 from coe.types import Cascade, Plan, Profiles, Tier
 from tests.support import factories
+from tests.support.planning.small_projects import scaled_profiles, small_project
 
 VOTERS = ("small", "middle", "other")
 MACHINES = (
