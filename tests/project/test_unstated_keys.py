@@ -179,18 +179,19 @@ def test_a_marker_that_the_file_states_is_used(name):
 # --- A pool that the caller has built ---
 
 
-def pool_answers(rows, **member):
-    rows.to_csv("rows.csv", index=False)
+def pool_answers(rows, labels, **member):
+    rows.assign(label=labels.astype(int)).to_csv("rows.csv", index=False)
     pool = coe.Pool(classes=("0", "1"), input_shape=(rows.shape[1],), members=(coe.Member(name="m", **member),))
-    return coe.predict(pool, ".", coe.read_data("rows.csv", needs_labels=False)).answers[:, 0].tolist()
+    return coe.predict(pool, ".", coe.read_data("rows.csv")).answers[:, 0].tolist()
 
 
 def test_a_pool_needs_the_scale_of_a_single_output():
     member = {"runner": "torch", "model": "summing_networks:Sum", "threshold": 0.7}
+    labels = SUMS >= 0.7
 
     with pytest.raises(InvalidInput, match="must say what its threshold is compared with"):
-        pool_answers(ROWS, **member)
-    assert pool_answers(ROWS, **member, score="raw") == (SUMS >= 0.7).tolist()
+        pool_answers(ROWS, labels, **member)
+    assert pool_answers(ROWS, labels, **member, score="raw") == labels.tolist()
 
 
 @pytest.mark.parametrize("is_in_file", [False, True])
@@ -202,5 +203,5 @@ def test_a_pool_needs_the_marker_of_missing_values(is_in_file):
         booster.save_model("m.json")
 
     with pytest.raises(InvalidInput, match="as in training.*`gaps: -999" if is_in_file else "must say whether -999"):
-        pool_answers(rows, runner="xgboost", weights="m.json")
-    assert pool_answers(rows, runner="xgboost", weights="m.json", options={"gaps": -999}) == own.tolist()
+        pool_answers(rows, own, runner="xgboost", weights="m.json")
+    assert pool_answers(rows, own, runner="xgboost", weights="m.json", options={"gaps": -999}) == own.tolist()

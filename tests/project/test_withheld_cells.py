@@ -16,6 +16,7 @@ from sklearn.preprocessing import OneHotEncoder
 import coe
 from coe.project.captured_data import check_uploads
 from coe.scoring.jobs.inputs import ScoreOptions, ScoringProject
+from coe.scoring.jobs.pilot import PilotRows
 from coe.scoring.source import TableSource
 
 pytestmark = pytest.mark.slow
@@ -98,10 +99,12 @@ def test_other_values_leave(name, write, value):
 
 
 def test_a_job_on_the_withheld_table_searches_for_its_values():
-    Path("coe.yaml").write_text("models: {m: {function: 'json:loads', columns: [a, mail]}}\ndata: rows.csv\n")
+    settings = {"models": {"m": {"function": "json:loads", "columns": ["a", "mail"]}}}
+    as_json(settings | {"data": {"file": "rows.csv", "classes": [0, 1]}}, "coe.yaml")
     Path(".coeignore").write_text("rows.csv")
     as_json(MAILS.tolist(), "m.json")
     job = ScoringProject(coe.open("."), TableSource("rows.csv"), ScoreOptions(differs="2% from m"))
+    PilotRows.read(job, 0)
 
     with pytest.raises(coe.InvalidInput, match=f"m.json: holds {TEXTS}, although .coeignore excludes rows.csv"):
         check_uploads(job, [Path("m.json")], ["m.json"], print)

@@ -236,6 +236,8 @@ def test_up_without_the_data_tests_the_models_on_a_synthetic_input(node, up):
 
 def test_withheld_values_stay_here_although_the_data_is_absent(shop, tmp_path, up):
     folder = shutil.copytree(shop.folder, tmp_path / "shop")
+    (folder / "neighbor_model.py").write_text("def large(x):\n    return 1.0 * (x[:, 0] > 0)\n")
+    edit(folder, models={"large": "neighbor_model:large"}, timings={"large": {"core": {1: "1 ms"}}}, students=False)
     np.save(folder / "neighbors.npy", FRAME.to_numpy()[:50])
     (folder / ".coeignore").write_text("saved-data\n")
     coe.open(folder).check()
