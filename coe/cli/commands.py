@@ -483,9 +483,8 @@ def plan(
     )
     if is_fleet(folder):
         from coe.cli.fleet_plans import plan_fleet_folder
-        from coe.cli.fleet_services import write_fleet
 
-        _print(plan_fleet_folder(folder, options) if write is None else write_fleet(folder, write, options))
+        _print(plan_fleet_folder(folder, options))
         return
 
     if measure is None and write is None:

@@ -13,7 +13,7 @@ from coe.deploy.fleets.what_if import price_variant
 from coe.errors import CannotCertify, Command, Infeasible, InvalidInput, Problem
 from coe.project.fleet_file import read_fleet
 from coe.project.folder import Confirm, run_as_reader
-from coe.project.kind import Output, PlanOptions, json_text, price_age_notes
+from coe.project.kind import Output, PlanOptions, json_text, price_age_notes, written_files_note
 from coe.project.refutation import is_unguarded, live_evidence
 from coe.types.fleets import FleetPlan
 
@@ -36,15 +36,20 @@ def check_fleet(folder: Path, go_on: Confirm, *, svg: Path | None, as_json: bool
 
 
 def plan_fleet_folder(folder: Path, options: PlanOptions) -> Output:
-    """Show a fleet's plan, or compare it with its what-ifs."""
-    own = {"--against": options.against, "--measure": options.measure, "--regions": options.regions}
-    _refuse_options(folder, "plan", own | {"--svg": options.svg, "--html": options.html, "--yaml": options.as_yaml})
+    """Show a fleet's plan, compare it with its what-ifs, or write its cluster files."""
+    inputs = {"--against": options.against, "--measure": options.measure, "--regions": options.regions}
+    outputs = {"--svg": options.svg, "--html": options.html, "--yaml": options.as_yaml, "--trial": options.trial}
+    _refuse_options(folder, "plan", {**inputs, **outputs})
 
     set_project(folder)
     with steps() as progress:
         fleet = FleetFolder(folder, progress)
         if options.what_ifs:
             return _compare(fleet, options)
+        if options.write is not None:
+            from coe.deploy.fleets.cluster_files import write_fleet_files  # imports Ray
+
+            return Output(notes=[*write_fleet_files(fleet, options.write), written_files_note(options.write)])
         plan = fleet.plan()
 
     return Output(verbatim=_json(plan) if options.as_json else f"{fleet_summary(plan)}\n\n{fleet_details(plan)}")

@@ -1,4 +1,4 @@
-"""`coe up`, `coe down`, `coe report` and `coe plan --write` in a fleet's folder. Each imports Ray only if it must."""
+"""`coe up`, `coe down` and `coe report` in a fleet's folder. Each imports Ray only if it must."""
 
 from __future__ import annotations
 
@@ -12,7 +12,7 @@ from coe.errors import Command, InvalidInput, Problem
 from coe.io.storage import files
 from coe.project.fleet_file import read_fleet
 from coe.project.folder import Confirm
-from coe.project.kind import Output, PlanOptions, json_text, written_files_note
+from coe.project.kind import Output, json_text
 
 
 def refuse_project_options(folder: Path, command: str, options: Mapping[str, object]) -> None:
@@ -27,20 +27,6 @@ def refuse_project_options(folder: Path, command: str, options: Mapping[str, obj
 
             remedy = "\n".join(["run one of:", *commands])
             raise InvalidInput(Problem(option, "applies to one project, not to a fleet", remedy=remedy))
-
-
-def write_fleet(folder: Path, target: Path, options: PlanOptions) -> Output:
-    """Write the fleet's cluster files to `target`."""
-    from coe.deploy.fleets.cluster_files import write_fleet_files
-
-    own = {"--measure": options.measure, "--regions": options.regions, "--trial": options.trial, "--svg": options.svg}
-    for option in (option for option, value in own.items() if value):
-        raise InvalidInput(Problem(option, "applies to one project, not to a fleet", remedy="remove it"))
-
-    set_project(folder)
-    with steps() as progress:
-        notes = write_fleet_files(FleetFolder(folder, progress), target)
-    return Output(notes=[*notes, written_files_note(target)])
 
 
 def start_fleet(folder: Path, go_on: Confirm, *, local: bool, address: str | None, replace: bool) -> Output:

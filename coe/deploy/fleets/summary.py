@@ -4,7 +4,7 @@ from __future__ import annotations
 
 from collections.abc import Sequence
 
-from coe.cost.formatting import align_columns, seconds
+from coe.cost.formatting import align_columns, seconds, served_cascade
 from coe.cost.money import SAME, dollars
 from coe.deploy.fleets.what_if import FleetVariant
 from coe.types import Plan
@@ -19,7 +19,7 @@ def fleet_summary(fleet: FleetPlan) -> str:
     for folder, tenant in fleet.tenants.items():
         plan = tenant.plan
         slo = f"p{100 * plan.workload.latency_quantile:g} {seconds(plan.workload.latency_s)}"
-        rows.append((folder, _served(plan), _devices(plan), slo, dollars(tenant.alone_usd)))
+        rows.append((folder, served_cascade(plan.cascade), _devices(plan), slo, dollars(tenant.alone_usd)))
 
     paragraphs = [
         [_headline(fleet), *_saving_lines(fleet), *_estimate_lines(fleet)],
@@ -43,7 +43,7 @@ def fleet_details(fleet: FleetPlan) -> str:
             *filter(None, [plan.simulated]),
             *(line.strip() for line in certificate_lines(plan)),
         ]
-        paragraphs.append("\n  ".join([f"{folder}: {_served(plan)}", *lines]))
+        paragraphs.append("\n  ".join([f"{folder}: {served_cascade(plan.cascade)}", *lines]))
     return "\n\n".join(paragraphs)
 
 
@@ -107,10 +107,6 @@ def _nodes(fleet: FleetPlan) -> str:
         fewest = fleet.min_nodes.get(node_type, 0)
         counts.append(f"{most if fewest == most else f'{fewest} to {most}'} x {node_type}")
     return ", ".join(counts)
-
-
-def _served(plan: Plan) -> str:
-    return plan.cascade.in_words + (" (in shadow mode)" if plan.cascade.shadow_of else "")
 
 
 def _devices(plan: Plan) -> str:
