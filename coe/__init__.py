@@ -21,12 +21,16 @@ are imported on first use, so that `import coe` is fast.
 
 from __future__ import annotations
 
+import os
 from importlib import import_module
 from typing import TYPE_CHECKING, Any
 
 from coe.utils.moved_modules import install
 
 install()
+
+# ONNX Runtime reports its sessions to Microsoft unless this is set when it starts, which a model's own code may cause.
+os.environ.setdefault("ORT_DISABLE_TELEMETRY", "1")
 
 __version__ = "0.12.0"
 
