@@ -28,7 +28,6 @@ import numpy as np
 
 import coe
 from benchmarks.planning.resumable import Row, add_resume_arguments, run_seeds
-from benchmarks.planning.small_projects import GPU_SPEEDS, TABLE
 from coe.cost.capacity import SHARES
 from coe.cost.model import HOURS_PER_MONTH
 from coe.cost.money import monthly
@@ -41,6 +40,7 @@ from coe.project.load.curve import read_load
 from coe.project.load.settings import LoadSettings
 from coe.types import BatchTiming, Cascade, Offer, Plan, Profile, Profiles, Scaling, Tier
 from tests.support import factories
+from tests.support.planning.small_projects import GPU_SPEEDS, TABLE
 
 MACHINES = ("aws/c7i.large", "aws/c7i.xlarge", "aws/c7i.2xlarge", "aws/g4dn.xlarge", "aws/g6.xlarge")
 TRACES = ("alibaba_small.csv", "alibaba_large.csv", "nasa_july.csv")
