@@ -78,7 +78,7 @@ class Replies:
         is_cheap = position < self._n_cheap
         if reply.data is not None and (is_cheap or is_whole(reply.data)):
             # Similar facts count as the same vote among cheap models. The expensive reply must match exactly.
-            comparison = self._comparison if is_cheap else replace(self._comparison, strictness=1.0)
+            comparison = self._comparison if is_cheap else self._comparison.with_strictness(1.0)
             self.data[position] = reply.data
             self.groups[position] = int(comparison.groups([reply.data], self._group_by_answer)[0])
 
