@@ -218,7 +218,7 @@ class _TierPlacer:
             return max((size for size in sizes if bounds_s[size] <= 2 * limit_s), default=sizes[0])  # of two batches
 
         usual, largest = largest_within(tier_limit_s), largest_within(problem.latency_s)
-        by_total = {}
+        by_total: dict[int, tuple[int, dict[int, int]]] = {}
         for size, factor in product([usual, largest], _SPARE_FACTORS):
             replicas = {c[size]: math.ceil(factor * problem.enough_replicas(problem.columns[c[size]])) for c in columns}
             by_total.setdefault(sum(replicas.values()), (size, replicas))
