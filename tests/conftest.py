@@ -30,6 +30,9 @@ GOLDEN = Path(__file__).parent / "golden"
 # `-n 2` keeps every core busy, and the arrays are small: more threads would only wait for each other. Read when numpy is loaded.
 os.environ.setdefault("OMP_NUM_THREADS", "1")
 
+# Tests and example scripts also call the Hub's libraries directly. `test_hub_files.py` tests the limit that `coe` sets.
+os.environ["HF_HUB_ETAG_TIMEOUT"] = str(min(int(os.environ.get("HF_HUB_ETAG_TIMEOUT", "10")), 600))
+
 # ONNX Runtime would report each of its sessions to Microsoft.
 os.environ["ORT_DISABLE_TELEMETRY"] = "1"
 

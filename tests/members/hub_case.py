@@ -8,7 +8,6 @@ from typing import Any
 import numpy as np
 import pytest
 
-from coe.io.web.hub_files import limit_hub_timeout
 from tests.support.tiers import require_marker
 
 FILES = ("*.json", "*.txt", "*.safetensors")
@@ -31,7 +30,6 @@ def downloaded(model: str) -> str:
     from huggingface_hub.errors import RepositoryNotFoundError, RevisionNotFoundError
 
     require_marker("network")
-    limit_hub_timeout()  # the tests that ask for a model also load it without `coe`, to compare
     commit = REVISIONS[model]
     try:
         HfApi().model_info(model, revision=commit, timeout=10)

@@ -14,7 +14,6 @@ pytest.importorskip("transformers", reason="needs pip install '.[transformers]'"
 
 import transformers
 
-from coe.io.web.hub_files import limit_hub_timeout
 from coe.members.base import BatchReply, make_runner
 from coe.members.engines.in_torch import TorchEngine
 from coe.members.hub.lengths import groups, padded_passes
@@ -50,7 +49,6 @@ def from_library(tokenizer, text, max_tokens, hypotheses):
 @pytest.mark.parametrize(("side", "hypotheses"), [("right", ()), ("left", ()), ("right", HYPOTHESES)])
 def test_real_tokenizers_take_the_fast_path_with_the_librarys_ids(model, side, hypotheses):
     require_marker("network")
-    limit_hub_timeout()
     ours, theirs = (
         transformers.AutoTokenizer.from_pretrained(model, revision=REVISIONS[model], truncation_side=side)
         for _ in range(2)
