@@ -116,11 +116,14 @@ def has_list_price(reply: Mapping[str, Any]) -> bool:
     """
     kinds = [str(item.get("type")) for item in _objects(reply.get("output"))]
     has_tools = any(kind.endswith("_call") and kind not in FREE_TOOLS for kind in kinds)
-    usage = _details(reply, "usage")
-    written = _details(usage, "completion_tokens_details", "output_tokens_details")
+    usage = reply.get("usage")
+    written = (
+        _details(usage, "completion_tokens_details", "output_tokens_details") if isinstance(usage, Mapping) else {}
+    )
     has_extras = _counts_any(usage, EXTRAS) or _counts_any(written, DRAWN)
-    is_usual = usage.get("speed") in (None, "standard") and usage.get("inference_geo") in LISTED_PLACES
-    is_alone = all(step.get("type") in OWN_ITERATIONS for step in _objects(usage.get("iterations")))
+    told = usage if isinstance(usage, Mapping) else {}
+    is_usual = told.get("speed") in (None, "standard") and told.get("inference_geo") in LISTED_PLACES
+    is_alone = all(step.get("type") in OWN_ITERATIONS for step in _objects(told.get("iterations")))
     return is_usual and is_alone and not has_tools and not has_extras and not _has_searched(reply)
 
 
@@ -143,12 +146,11 @@ def _objects(values: object) -> list[Mapping[str, Any]]:
     return [value for value in values if isinstance(value, Mapping)] if isinstance(values, list) else []
 
 
-def _counts_any(usage: Mapping[str, Any], keys: frozenset[str]) -> bool:
+def _counts_any(usage: object, keys: frozenset[str]) -> bool:
     """True where one of these counts is above 0, anywhere in the usage."""
-    for key, value in usage.items():
-        if value and (key in keys or (isinstance(value, Mapping) and _counts_any(value, keys))):
-            return True
-    return False
+    if not isinstance(usage, Mapping):
+        return False
+    return any(_counts_any(value, keys) or (key in keys and bool(value)) for key, value in usage.items())
 
 
 def call_usd(price: TokenPrice, usage: TokenUsage) -> float:
@@ -245,10 +247,7 @@ def _usd_per_million(price: PerToken) -> tuple[float, ...]:
 
 def _details(usage: Mapping[str, Any], *keys: str) -> Mapping[str, Any]:
     """The first of these objects that is there; an empty one where there is none."""
-    for key in keys:
-        if isinstance(details := usage.get(key), Mapping):
-            return details
-    return {}
+    return next((usage[key] for key in keys if isinstance(usage.get(key), Mapping)), {})
 
 
 def _nested_count(usage: Mapping[str, Any], key: str) -> int:
@@ -262,7 +261,7 @@ def _count(usage: Mapping[str, Any], *keys: str) -> int | None:
     for key in keys:
         value = usage.get(key)
         if value is not None:
-            is_number = isinstance(value, (int, float)) and not isinstance(value, bool)
+            is_number = isinstance(value, int | float) and not isinstance(value, bool)
             if not is_number or not 0 <= value <= MAX_TOKENS or value != int(value):
                 raise ValueError(f"usage.{key} must be a count, got {value!r}")
             return int(value)

@@ -3,7 +3,6 @@
 from __future__ import annotations
 
 import asyncio
-import math
 import re
 from collections.abc import AsyncIterator, Awaitable, Callable, MutableMapping, Sequence
 from typing import Any, Protocol
@@ -25,12 +24,11 @@ SLOWEST_BYTES_PER_S = 100_000
 """A body may take a second more for each of these bytes."""
 READER_S = 60.0
 """Seconds in which a client must take the next part of its response; a provider's connection waits for it."""
-CHECK_INTERVAL_S = 1.0
-"""Seconds between two checks that the client is still there and reads; most requests are over before the first."""
+LOOKS_AFTER_S = 1.0
+"""Seconds after which the gateway checks whether the client is still there; most requests are over before."""
 BEGINNING_BYTES = 2_000
 _AZURE = re.compile(r"/openai(?:/deployments/(?P<model>[^/]+)|/v1|(?=/responses\b))(?=/)")
 """What stands in place of `/v1` in the paths of Azure's clients, with the model's name."""
-_COUNT = re.compile("[0-9]{1,4}")
 _ACCOUNT = frozenset(name.encode() for name in ACCOUNT)
 RETRY_COUNT = "x-stainless-retry-count"
 """The header in which a client counts its own retries of a request."""
@@ -59,7 +57,7 @@ def _with_authorization(headers: dict[str, str]) -> dict[str, str]:
 
 
 class Exchange:
-    """A request, with methods to answer it. The task that creates it is cancelled if the client leaves. `close` it."""
+    """A request, with methods to answer it."""
 
     def __init__(self, scope: Scope, receive: Receive, send: Send) -> None:
         self.method: str = scope["method"]
@@ -94,11 +92,7 @@ class Exchange:
         self._beginning = b""
         self._whole_body: bytes | None = None
         self._scope, self._receive, self._send = scope, receive, send
-        self._loop = asyncio.get_running_loop()
-        self._task = asyncio.current_task()
-        self._read_due_s = math.inf
-        """The time by which the client must take the part that is being sent."""
-        self._timer = self._loop.call_later(CHECK_INTERVAL_S, self._check_client)  # cheaper than one for each part
+        self._timer: asyncio.TimerHandle | None = None
         self._watching: asyncio.Task[None] | None = None
 
     def headers_to_forward(self, *, with_account: bool, keeps_length: bool = False) -> list[Header]:
@@ -122,7 +116,7 @@ class Exchange:
     def retries(self) -> int:
         """The number of times that the client has tried this request before, by its own count."""
         counted = self.headers.get(RETRY_COUNT, "")
-        return int(counted) if _COUNT.fullmatch(counted) else 0
+        return int(counted) if re.fullmatch("[0-9]{1,4}", counted) else 0
 
     @property
     def only_expensive(self) -> bool:
@@ -134,7 +128,7 @@ class Exchange:
 
     async def chunks(self) -> AsyncIterator[bytes]:
         """The request's body as it arrives. Raises `Refused` where it comes too slowly."""
-        loop, waited_s, size = self._loop, 0.0, 0
+        loop, waited_s, size = asyncio.get_running_loop(), 0.0, 0
         while True:
             if BODY_IS_WHOLE in self._scope.get("state", ()):
                 message = await self._receive()
@@ -164,6 +158,9 @@ class Exchange:
             chunks.append(chunk)
             if (size := size + len(chunk)) > most_bytes:
                 raise Refused(f"the request body exceeds the limit of {most_bytes} bytes (`max_body_bytes`)", 413)
+        loop, task = asyncio.get_running_loop(), asyncio.current_task()
+        assert task is not None
+        self._timer = loop.call_later(LOOKS_AFTER_S, self._watch, task)
         self._whole_body = chunks[0] if len(chunks) == 1 else b"".join(chunks)
         if self.deployment:
             self._whole_body = _for_model(self._whole_body, self.deployment)
@@ -203,39 +200,36 @@ class Exchange:
 
     async def _put(self, message: MutableMapping[str, Any]) -> None:
         """Send a part of the response. A client that does not take it in time counts as gone."""
+        task = asyncio.current_task()
+        assert task is not None
         if self.on_beginning is not None and len(self._beginning) < BEGINNING_BYTES:
             self._beginning += message.get("body", b"")[:BEGINNING_BYTES]
             self.on_beginning(self._beginning)
-        self._read_due_s = self._loop.time() + READER_S
+        timer = asyncio.get_running_loop().call_later(READER_S, self._cancel, task)
         try:
             await self._send(message)
         finally:
-            self._read_due_s = math.inf
+            timer.cancel()
 
     def close(self) -> None:
         """Stop watching the client: the request is over."""
-        self._timer.cancel()
+        if self._timer is not None:
+            self._timer.cancel()
         if self._watching is not None:
             self._watching.cancel()
 
-    def _check_client(self) -> None:
-        """Give up a client that has stopped reading, and watch for the disconnect of one that has sent its body."""
-        self._timer = self._loop.call_later(CHECK_INTERVAL_S, self._check_client)
-        if self._loop.time() >= self._read_due_s:
-            self._cancel()
-        elif self._whole_body is not None and self._watching is None:
-            self._watching = self._loop.create_task(self._until_gone())
+    def _watch(self, task: asyncio.Task[Any]) -> None:
+        self._watching = asyncio.ensure_future(self._until_gone(task))
 
-    async def _until_gone(self) -> None:
+    async def _until_gone(self, task: asyncio.Task[Any]) -> None:
         while (await self._receive())["type"] != "http.disconnect":
             pass
-        self._cancel()
+        self._cancel(task)
 
-    def _cancel(self) -> None:
+    def _cancel(self, task: asyncio.Task[Any]) -> None:
         """Stop answering a client that has gone."""
         self.client_is_gone = True
-        if self._task is not None:
-            self._task.cancel()
+        task.cancel()
 
 
 def as_json(headers: Sequence[Header]) -> list[Header]:

@@ -149,10 +149,7 @@ class Timeline:
 
     def add(self, at_s: float, part: Month) -> None:
         """Add a part of a moment."""
-        number = int(at_s // self.step_s)
-        if number not in self.slots:
-            self.slots[number] = Month()
-        self.slots[number].include(part)
+        self.slots.setdefault(int(at_s // self.step_s), Month()).include(part)
         while len(self.slots) > MAX_SLOTS:
             self.coarsen()
 
@@ -412,14 +409,9 @@ class Bill:
         part.unknown_calls = sum(usd is None for usd in charged)
         if not is_rent:
             self._add_to_totals(part)
-
-        month = month_of(at_s)
-        if month not in self.over_time:
-            self.over_time[month] = Timeline()
-        self.over_time[month].add(at_s, part)
-
+        self.over_time.setdefault(month_of(at_s), Timeline()).add(at_s, part)
         part.by_model = {model: usd for model, usd in zip(models, charged, strict=False) if model and usd}
-        self.sums_of(month, client).include(part)
+        self.sums_of(month_of(at_s), client).include(part)
 
     def sums_of(self, month: str, client: str) -> Month:
         """The sums to which a client's requests of a month are added."""

@@ -9,8 +9,7 @@ from __future__ import annotations
 import asyncio
 import errno
 from collections.abc import AsyncIterable, AsyncIterator, Sequence
-from contextlib import nullcontext, suppress
-from functools import lru_cache
+from contextlib import suppress
 from weakref import WeakSet
 
 import aiohttp
@@ -23,8 +22,6 @@ Header = tuple[bytes, bytes]
 IDLE_S = 50.0
 """The time after which an idle connection is closed. Most servers and load balancers close theirs after 60 s."""
 MAX_HEADER_BYTES = 2**16
-BUFFERED_BYTES = 2**15
-"""aiohttp writes a body of up to this size without waiting for the server to accept it."""
 
 # The messages of `ConnectionLost` for which the server is not to blame.
 NO_FILE = "no connection: this process has reached its limit of open files (ulimit -n)"
@@ -101,7 +98,7 @@ class HttpConnectionPool:
         if url.scheme not in ("http", "https") or not url.host:
             raise ValueError(f"{origin!r} is not an http or https URL")
 
-        self._origin = str(url.origin())
+        self._origin = url.origin()
         self._idle_s = idle_s
         self._proxy = URL(proxy) if (proxy := proxy_for(origin)) else None
         self._has_connected = False
@@ -134,14 +131,11 @@ class HttpConnectionPool:
             self._session = self._open_session()
         session = self._session
 
-        # aiohttp times the response only after the upload, so an upload that can stall needs a deadline.
-        deadline = upload = None
-        if not isinstance(body, bytes) or len(body) > BUFFERED_BYTES:
-            deadline = asyncio.timeout(connect_timeout_s(timeout_s) + timeout_s)
-            upload = None if isinstance(body, bytes) else _Upload(body, deadline, timeout_s)
-
+        connect_s = connect_timeout_s(timeout_s)
+        deadline = asyncio.timeout(connect_s + timeout_s)  # `sock_read` starts only after the upload
+        upload = None if isinstance(body, bytes) else _Upload(body, deadline, timeout_s)
         try:
-            async with deadline or nullcontext():
+            async with deadline:
                 response = await session.request(
                     method.decode(),
                     URL(f"{self._origin}{target.decode('latin-1')}", encoded=True),
@@ -149,10 +143,10 @@ class HttpConnectionPool:
                     data=upload or body or None,
                     allow_redirects=False,
                     proxy=self._proxy,
-                    timeout=_client_timeout(timeout_s),
+                    timeout=aiohttp.ClientTimeout(connect=connect_s, sock_read=timeout_s),
                 )
         except aiohttp.ConnectionTimeoutError:
-            raise TimedOut(f"no connection within {connect_timeout_s(timeout_s):g} s", may_have_arrived=False) from None
+            raise TimedOut(f"no connection within {connect_s:g} s", may_have_arrived=False) from None
         except (aiohttp.ClientConnectorError, aiohttp.ClientHttpProxyError) as error:
             raise ConnectionLost(self._why_unconnected(error), may_have_arrived=False) from None
         except _FAILURES as error:
@@ -182,7 +176,7 @@ class HttpConnectionPool:
 
     def _open_session(self) -> aiohttp.ClientSession:
         """Create the session, which needs the event loop of its requests."""
-        tls = tls_context() if self._origin.startswith("https:") else True
+        tls = tls_context() if self._origin.scheme == "https" else True
         return aiohttp.ClientSession(
             connector=aiohttp.TCPConnector(limit=0, keepalive_timeout=self._idle_s, ssl=tls),
             cookie_jar=aiohttp.DummyCookieJar(),
@@ -234,11 +228,6 @@ class _Upload:
     def _expire_in(self, seconds: float) -> None:
         with suppress(RuntimeError):  # the server has responded early
             self._deadline.reschedule(asyncio.get_running_loop().time() + seconds)
-
-
-@lru_cache
-def _client_timeout(timeout_s: float) -> aiohttp.ClientTimeout:
-    return aiohttp.ClientTimeout(connect=connect_timeout_s(timeout_s), sock_read=timeout_s)
 
 
 def _received_before(error: Exception, content: aiohttp.StreamReader) -> bytes:

@@ -15,7 +15,7 @@ from cryptography import x509
 from cryptography.hazmat.primitives import hashes, serialization
 from cryptography.hazmat.primitives.asymmetric import ec
 
-from coe.io.web.http_client import BUFFERED_BYTES, ConnectionLost, HttpConnectionPool, TimedOut
+from coe.io.web.http_client import ConnectionLost, HttpConnectionPool, TimedOut
 
 
 @pytest.mark.parametrize("length", [(), ((b"content-length", b"200000"),)], ids=["chunked", "of a known length"])
@@ -228,7 +228,7 @@ def test_a_broken_reply_is_an_error_that_may_be_billed_and_is_not_repeated(reply
     assert seen[-1].may_have_arrived
 
 
-@pytest.mark.parametrize("size", [2, BUFFERED_BYTES, 30_000_000], ids=["tiny", "buffered", "stalled"])
+@pytest.mark.parametrize("size", [2, 30_000_000], ids=["tiny", "stalled"])
 def test_a_silent_server_times_out(size):
     _, (error,) = exchange(b"", body=bytes(size))
 
