@@ -18,6 +18,7 @@ from coe.io.data.labels import certain, spelled
 from coe.io.data.rounding import refuse_joined
 from coe.members.base import BatchReply, Checked, make_runner
 from coe.members.checks.columns import load_for_rows
+from coe.members.checks.evidence import with_labels_in
 from coe.members.checks.records import Records
 from coe.members.checks.unusable_values import blaming_cells
 from coe.members.code import fingerprint
@@ -69,7 +70,7 @@ def run_pool(
     The other arguments are those of `coe.predict`.
     """
     _check_fit(pool, data)
-    data = data.in_classes(pool.classes).distinct()
+    data = with_labels_in(data, pool.classes).distinct()
     n, m, c = len(data), len(pool.members), len(pool.classes)
     _check_size(n, m, c, are_sets=bool(pool.labels))
     content = content_hashes(data.x)

@@ -57,6 +57,18 @@ def test_ten_copies_of_sixty_items_certify_no_more_than_sixty(tmp_path: Path) ->
     assert read_predictions(tmp_path / "p.npz").sample == "traffic"
 
 
+@pytest.mark.parametrize("n_labeled", [0, 40])
+def test_unlabeled_rows_are_predicted_and_get_the_label_0(tmp_path: Path, n_labeled: int) -> None:
+    (tmp_path / "signs.py").write_text(CODE)
+    rows = data(1)
+    labels = np.where(np.arange(len(rows)) < n_labeled, rows.y, -1)
+
+    table = predict(POOL, tmp_path, replace(rows, y=labels))
+
+    assert table.answers[:, -1].tolist() == rows.y.tolist()
+    assert table.labels.tolist() == labels.clip(min=0).tolist()
+
+
 def test_a_table_of_distinct_contents_has_no_copies(tmp_path: Path) -> None:
     (tmp_path / "signs.py").write_text(CODE)
     traffic = predict(POOL, tmp_path, data(2, "traffic"))
