@@ -49,10 +49,10 @@ WITH_EMBEDDED_ROWS = {"KernelHead", "E5Encoder", "T5Encoder"}
 
 
 class WithheldProject(ProjectFolder):
-    """A project whose rows `.coeignore` withholds."""
+    """A project whose rows `.coeignore` withholds, and whose last check found none of their values."""
 
     def list_data(self):
-        return ProjectData(self.folder, missing="rows.csv")
+        return ProjectData(self.folder, missing="rows.csv", found_values={})
 
 
 def write_project(folder, entry, ignored=""):
