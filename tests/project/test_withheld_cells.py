@@ -92,10 +92,12 @@ def test_withheld_values_leave_only_on_request(name, write, value, finding):
     ],
     ids=["weights", "few categories", "other rows", "vocabulary"],
 )
-def test_other_values_leave(name, write, value):
+def test_other_values_leave_without_a_warning(name, write, value, capsys):
     write(value, name)
 
     upload(name, "rows.csv")
+
+    assert capsys.readouterr().out == ""
 
 
 def test_a_job_on_the_withheld_table_searches_for_its_values():
