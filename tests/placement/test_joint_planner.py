@@ -41,9 +41,9 @@ CASCADE = Cascade(tiers=(Tier(members=("small",), rule="score", threshold=0.5), 
 ITEM_S = 0.001
 
 
-def tenant(name, rate_per_s=20.0, latency_s=0.5, offers=(T4, CPU), cascades=(LARGE,), **fields) -> Tenant:
-    """A project whose large model runs only on a T4, and whose small one only on vCPUs."""
-    profiles = [factories.profile("large", "T4", ITEM_S, memory_gib=0.5)]
+def tenant(name, rate_per_s=20.0, latency_s=0.5, offers=(T4, CPU), cascades=(LARGE,), more=(), **fields) -> Tenant:
+    """A project whose large model runs only on a T4, and whose small one only on vCPUs, unless it has more profiles."""
+    profiles = [factories.profile("large", "T4", ITEM_S, memory_gib=0.5), *more]
     profiles += [factories.profile("small", o.cpu_side.accelerator, 0.0001, memory_gib=0.2) for o in (T4, CPU)]
 
     workload = factories.workload(rate_per_s=rate_per_s, latency_s=latency_s)
@@ -187,6 +187,18 @@ def test_autoscaled_projects_share_their_minimum_nodes():
     assert fleet.min_nodes["g4dn.xlarge"] == 1 < fleet.node_counts["g4dn.xlarge"]
     assert T4_USD < fleet.usd < 0.8 * fleet.separate_usd
     assert fleet.separate_usd == pytest.approx(sum(monthly(each.alone).usd for each in tenants))
+
+
+def test_autoscaling_costs_no_more_than_a_fixed_fleet_if_bursts_keep_all_replicas_running():
+    on_cpu = [factories.profile("large", CPU.cpu_side.accelerator, 0.03, memory_gib=0.2)]
+    bursts = LoadCurve(rate_per_s=np.tile([100.0, *[3.0] * 35], 4), bin_s=600.0)
+
+    def fleet_usd(**fields) -> float:
+        first = tenant("a", 100, more=on_cpu, **fields)
+        others = (replace(first, alone=first.alone.model_copy(update={"name": name})) for name in "bc")
+        return planned(first, *others, has_saving=False).usd
+
+    assert fleet_usd(load=bursts, scaling=Scaling()) <= fleet_usd()
 
 
 def test_a_running_plan_stays_and_sets_the_slot_of_a_newcomer():

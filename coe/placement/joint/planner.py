@@ -127,20 +127,27 @@ def _place(tenants: Sequence[Tenant], offers: Sequence[Offer]) -> _Placed | None
         for tenant, request, load, judge in zip(tenants, requests, loads, judges, strict=True)
     ]
 
-    chosen = None
-    while chosen := choose(options, rentable, weights, chosen):
-        plans = []
-        for number, (tenant, choice) in enumerate(zip(tenants, chosen.choices, strict=True)):
-            plan = tenant.fixed or simulated_plan(choice, chosen.head, requests[number], tenant.alone, judges[number])
-            if plan is None:
-                options[number] = _after_failure(options[number], choice)
-            else:
-                plans.append(plan)
+    def search(weights: FloatArray) -> _Placed | None:
+        chosen = None
+        while chosen := choose(options, rentable, weights, chosen):
+            plans = []
+            for number, (tenant, choice) in enumerate(zip(tenants, chosen.choices, strict=True)):
+                request, judge = requests[number], judges[number]
+                if plan := tenant.fixed or simulated_plan(choice, chosen.head, request, tenant.alone, judge):
+                    plans.append(plan)
+                else:
+                    options[number] = _after_failure(options[number], choice)
 
-        if len(plans) == len(tenants):
-            rental = shared_rental(plans, [tenant.request for tenant in tenants], offers)
-            return None if rental.exceeds_quota else _Placed(plans, chosen.head.offer.node_type, rental)
-    return None
+            if len(plans) == len(tenants):
+                rental = shared_rental(plans, [tenant.request for tenant in tenants], offers)
+                return None if rental.exceeds_quota else _Placed(plans, chosen.head.offer.node_type, rental)
+        return None
+
+    # The program does not know the floors that simulations give autoscaled plans, so the fixed fleet may cost less.
+    found = [search(np.ones(1))]
+    if len(weights) > 1:
+        found.append(search(weights))
+    return min(filter(None, found), key=lambda placed: placed.rental.invoice_usd, default=None)
 
 
 def _slot_request(tenant: Tenant, offers: tuple[Offer, ...]) -> PlanRequest:

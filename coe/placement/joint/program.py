@@ -106,7 +106,7 @@ def choose(
     Args:
         projects: The layouts of each project.
         offers: The instance types.
-        weights: The levels' parts of the time.
+        weights: The levels' parts of the time, beginning with the peak. Further levels are ignored.
         earlier: The result before some layouts were restricted. Its nodes are tried first, since none cost less.
     """
     if not all(project.layouts for project in projects):
@@ -274,7 +274,7 @@ class _Program:
             self._preferences.append((variable, 0.01 * (1 - head.slot)))
 
     def _fill(self, variable: int, processes: Processes) -> None:
-        for (resource, level), fraction in np.ndenumerate(processes.node_fractions):
+        for (resource, level), fraction in np.ndenumerate(processes.node_fractions[:, : self._levels]):
             if fraction:
                 self._filled[processes.offer.node_type, resource, level].append((variable, fraction))
 
