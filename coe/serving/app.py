@@ -15,7 +15,6 @@ from dataclasses import dataclass
 from typing import Any
 
 from pydantic import BaseModel, ConfigDict, field_validator
-from ray import serve
 from ray.serve import Application, Deployment
 
 from coe.cost.capacity import in_flight
@@ -25,7 +24,7 @@ from coe.serving.cluster.keeper import keeper_of
 from coe.serving.cluster.labels import hosted_options, replica_options
 from coe.serving.cluster.nodes import HEAD, Matching, Places
 from coe.serving.cluster.replica_memory import requested_bytes
-from coe.serving.cluster.serve_options import retry_after_options
+from coe.serving.cluster.serve_options import deployment_of, retry_after_options
 from coe.serving.cluster.vcpu_replicas import max_replicas_per_node, stays_on_head
 from coe.serving.cluster.versions import versioned
 from coe.serving.deployment_replica import DeploymentReplica
@@ -234,7 +233,7 @@ class _ApplicationBuilder:
         if self.logging is not None:
             options["logging_config"] = self.logging
 
-        deployment = serve.deployment(replica).options(
+        deployment = deployment_of(replica).options(
             name=self.prefix + name,
             ray_actor_options=self._actor_options(name, resources),
             graceful_shutdown_wait_loop_s=SHUTDOWN_POLL_S,

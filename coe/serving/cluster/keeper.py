@@ -4,11 +4,10 @@ from __future__ import annotations
 
 from collections.abc import Iterable
 
-from ray import serve
 from ray.serve import Application
 
 from coe.serving.cluster.nodes import HEAD
-from coe.serving.cluster.serve_options import with_surge
+from coe.serving.cluster.serve_options import deployment_of, with_surge
 from coe.serving.cluster.versions import RELEASE_ENV, versioned
 from coe.utils.release import release_id
 
@@ -34,5 +33,5 @@ def keeper_of(uris: Iterable[str], *, on_head: bool = False, prefix: str = "") -
     options = {"num_cpus": 0, "runtime_env": {"py_modules": packages, "env_vars": {RELEASE_ENV: release_id()}}}
     if on_head:
         options["resources"] = {HEAD: 0.001}
-    deployment = serve.deployment(Keeper).options(name=prefix + KEEPER, ray_actor_options=options)
+    deployment = deployment_of(Keeper).options(name=prefix + KEEPER, ray_actor_options=options)
     return {KEEPER: versioned(with_surge(deployment, BESIDE)).bind()}

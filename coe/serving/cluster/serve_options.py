@@ -1,13 +1,23 @@
-"""Options of Ray Serve's deployments that some versions of Ray lack."""
+"""Ray Serve's deployments, and the options that some versions of Ray lack."""
 
 from __future__ import annotations
 
+from functools import cache
 from typing import Any, cast
 
 from ray import serve
 from ray.serve import Deployment
 
 from coe.serving.cluster import capabilities
+
+
+@cache
+def deployment_of(replica_class: type) -> Deployment:
+    """Return a class's deployment with the default options.
+
+    Ray pickles its request router for each new deployment, which takes far longer than a copy by `Deployment.options`.
+    """
+    return serve.deployment(replica_class)
 
 
 def with_surge(deployment: Deployment, percent: int) -> Deployment:
