@@ -1,6 +1,6 @@
 """The rent of drawn groups of services on one fleet, beside their separate plans and first-fit packing.
 
-    python -m benchmarks.planning.shared_fleets --data DATA [--autoscaled] [--services N] [--results FILE]
+    python -m benchmarks.planning.shared_fleets --data DATA [--autoscaled] [--services N] [--machine TYPE]
 
 A group has 3 to 10 of 40 drawn services. Each has a large model, and a small one that answers part of its queries.
 Two thirds of the large models are networks that take 3 to 12 ms per call and 0.3 to 4 ms per item on a T4, and 20 to
@@ -48,10 +48,10 @@ SERVICES = 40
 
 
 @cache
-def drawn_service(seed: int, data: Path, *, is_autoscaled: bool) -> Tenant:
+def drawn_service(seed: int, data: Path, machines: tuple[str, ...], *, is_autoscaled: bool) -> Tenant:
     """Return a service with its separate plan."""
     rng = np.random.default_rng([seed, 185])
-    prices = coe.machines(MACHINES)
+    prices = coe.machines(machines)
     cpus = [offer.cpu_side.accelerator for offer in prices.offers]
 
     def log_uniform(low: float, high: float) -> float:
@@ -117,7 +117,8 @@ def measure(seed: int, args: argparse.Namespace) -> Row:
     """Plan one group."""
     rng = np.random.default_rng(seed)
     chosen = rng.choice(SERVICES, args.services or rng.integers(3, 11), replace=False).tolist()
-    tenants = {f"service-{n}": drawn_service(n, args.data, is_autoscaled=args.autoscaled) for n in chosen}
+    machines = (*MACHINES, *args.machine)
+    tenants = {f"service-{n}": drawn_service(n, args.data, machines, is_autoscaled=args.autoscaled) for n in chosen}
     plans = [tenant.alone for tenant in tenants.values()]
     separate_usd = sum(monthly(plan).usd for plan in plans)
 
@@ -146,6 +147,7 @@ def main() -> None:
     parser.add_argument("--data", type=Path, required=True, help="the folder with trace_days")
     parser.add_argument("--autoscaled", action="store_true", help="replay the traces, instead of renting for the peak")
     parser.add_argument("--services", type=int, help="the size of every group")
+    parser.add_argument("--machine", action="append", default=[], help="a further instance type")
     parser.add_argument("--projects", type=int, default=30, help="the number of groups")
     parser.add_argument("--first-seed", type=int, default=0)
     add_resume_arguments(parser)

@@ -14,9 +14,10 @@ import numpy as np
 from sklearn.utils import _safe_indexing
 from threadpoolctl import threadpool_limits
 
-from coe.members.profiling.measure import SHORTEST_S, measure
+from coe.members.profiling.measure import measure
 from coe.members.runners.sklearn_runner import scores_and_answers
 from coe.types import Cascade, Costs, FloatArray
+from coe.utils.timing import time_in_turns
 
 BATCH_SIZES = (64, 256, 1024, 4096, 16384)
 """Rows per timed call. An estimator gets the largest size that it predicts within `MAX_CALL_S`."""
@@ -66,7 +67,7 @@ class Timer:
 
         @cache
         def seconds() -> FloatArray:
-            return _time_in_turns(rivals, self._batch(rows)) / rows
+            return _time_rivals(rivals, self._batch(rows)) / rows
 
         reference_s = _cached(("predict", self._keys[reference]), lambda: float(np.median(seconds()[:, 0])))
 
@@ -92,7 +93,8 @@ class Timer:
 
     def _largest_batch_size(self, predict: Predict) -> int:
         for size, next_size in pairwise(self._sizes):
-            if _time_call(predict, self._batch(size)) * next_size / size > MAX_CALL_S:
+            call_s = time_in_turns([partial(predict, self._batch(size))], 1, process_time).item()
+            if call_s * next_size / size > MAX_CALL_S:
                 return size
         return self._sizes[-1]
 
@@ -115,22 +117,11 @@ def _cached(key: tuple[str, ...], measure_seconds: Callable[[], float]) -> float
     return _cached_seconds[key]
 
 
-def _time_in_turns(rivals: Sequence[Predict], batch: Any) -> FloatArray:
-    """Return the times of some functions, with a row for each round, until one is the fastest in most rounds.
+def _time_rivals(rivals: Sequence[Predict], batch: Any) -> FloatArray:
+    """Return the times of some functions, with a row for each round, until one is the fastest in most rounds."""
 
-    They take turns, so that other work on the machine affects them alike.
-    """
-    seconds = []
-    for _ in range(COMPARISON_ROUNDS):
-        seconds.append([_time_call(predict, batch) for predict in rivals])
+    def has_winner(seconds: FloatArray) -> bool:
+        return bool(np.bincount(seconds.argmin(axis=1)).max() > COMPARISON_ROUNDS // 2)
 
-        wins = np.bincount(np.argmin(seconds, axis=1))
-        if wins.max() > COMPARISON_ROUNDS // 2:
-            break
-    return np.array(seconds)
-
-
-def _time_call(predict: Predict, batch: Any) -> float:
-    started_s = process_time()
-    predict(batch)
-    return max(SHORTEST_S, process_time() - started_s)
+    calls = [partial(predict, batch) for predict in rivals]
+    return time_in_turns(calls, COMPARISON_ROUNDS, process_time, until=has_winner)

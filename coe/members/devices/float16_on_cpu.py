@@ -18,6 +18,7 @@ from torch.nn import functional
 from torch.overrides import TorchFunctionMode
 
 from coe.members.devices.assignment import placed
+from coe.utils.timing import time_in_turns
 
 _LAYERS = (functional.linear, functional.conv1d, functional.conv2d)
 _OTHER_PRODUCTS = (torch.addmm, torch.bmm, torch.matmul, torch.Tensor.matmul, functional.scaled_dot_product_attention)
@@ -45,15 +46,11 @@ def evaluation_mode(device: str, dtype: Any, engine: str) -> Callable[[], Abstra
 @cache
 def _is_slow(dtype: Any) -> bool:
     """Return whether this CPU multiplies matrices much faster in float32."""
+    matrices = (torch.ones(256, 256, dtype=each, device="cpu") for each in (dtype, torch.float32))
+    products = [partial(functional.linear, matrix, matrix) for matrix in matrices]
 
-    def product_s(dtype: Any) -> float:
-        matrix = torch.ones(256, 256, dtype=dtype, device="cpu")
-        started_s = time.perf_counter()
-        functional.linear(matrix, matrix)
-        return time.perf_counter() - started_s
-
-    half_s, single_s = (min(product_s(each) for _ in range(5)) for each in (dtype, torch.float32))
-    return half_s > _MIN_SPEEDUP * single_s
+    half_s, single_s = time_in_turns(products, 5, time.perf_counter).min(axis=0)
+    return bool(half_s > _MIN_SPEEDUP * single_s)
 
 
 class _Float32Products(TorchFunctionMode):  # type: ignore[misc]

@@ -13,12 +13,12 @@ import shutil
 import time
 from collections.abc import Callable, Sequence
 from contextlib import suppress
+from functools import partial
 from importlib import metadata
 from importlib.util import find_spec
 from pathlib import Path
 from typing import Any
 
-import numpy as np
 import torch
 
 from coe.errors import CoeError, Unavailable
@@ -32,6 +32,7 @@ from coe.members.engines.packed import PACKED
 from coe.members.hub.source import in_a_line
 from coe.members.remote import locked
 from coe.utils.release import release_id
+from coe.utils.timing import time_in_turns
 
 log = logging.getLogger("coe.member")
 
@@ -154,13 +155,13 @@ def _race(
             raise
         except Exception as error:  # an operation that the exporter or the engine lacks
             failure = in_a_line(error)
-    seconds = dict.fromkeys(runs, np.inf)
-    for name, run in ROUNDS * list(runs.items()):
-        started = time.process_time()
+
+    def run_probes(name: str) -> None:
         for inputs in probes[:-1]:
-            run(inputs)
-        seconds[name] = min(seconds[name], max(1e-9, time.process_time() - started))
-    return seconds, failure
+            runs[name](inputs)
+
+    seconds = time_in_turns([partial(run_probes, name) for name in runs], ROUNDS, time.process_time)
+    return dict(zip(runs, seconds.min(axis=0).tolist(), strict=True)), failure
 
 
 def _remove_unused(own: Path) -> None:

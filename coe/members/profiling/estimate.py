@@ -43,7 +43,7 @@ from coe.members.devices.fitness import GpuFitness
 from coe.members.devices.local_hardware import cpu_name
 from coe.members.preprocessing import apply_steps
 from coe.members.profiling.int8 import uses_vnni
-from coe.members.profiling.measure import MIN_RUNS, SHORTEST_S, forget_caches
+from coe.members.profiling.measure import MIN_RUNS, forget_caches
 from coe.members.profiling.size_curves import COUNTED_ROWS, profile_sizes
 from coe.members.profiling.steps import StepTimer, time_host
 from coe.members.profiling.stopwatch import CallTime, core_speed, time_call
@@ -55,6 +55,7 @@ from coe.types.pool import STUDENTS
 from coe.types.shapes import GraphUse
 from coe.types.sizes import WorkBySize
 from coe.utils.release import installed_version
+from coe.utils.timing import SHORTEST_S
 
 BATCH_SIZES = (1, 4, 16, 64)
 ENOUGH_RUNS, ENOUGH_S = 12, 0.2

@@ -4,6 +4,7 @@ from __future__ import annotations
 
 import time
 from contextlib import closing
+from functools import partial
 from itertools import cycle, islice
 from pathlib import Path
 from statistics import fmean
@@ -17,6 +18,7 @@ from coe.members.code import fingerprint
 from coe.members.devices.assignment import CPU, placed_on
 from coe.members.devices.local_hardware import cpu_name
 from coe.types import Member, Pool
+from coe.utils.timing import time_in_turns
 
 BATCH_SIZES = (1, 2, 4, 8, 16, 32)
 RUNS = 3
@@ -40,16 +42,14 @@ def time_server(member: Member, pool: Pool, folder: Path, rows: Batch) -> CoreTi
         runner.load()
         load_s = time.perf_counter() - start_s
 
-        def batch_s(size: int) -> float:
-            start_s = time.perf_counter()
+        def ask(size: int) -> None:
             failed = np.isnan(runner.predict(rows[list(islice(unused_rows, size))])).any(axis=1)
             if failed.any():
                 raise Unavailable(f"model '{member.name}': {failed.sum()} of {size} requests failed during profiling")
-            return time.perf_counter() - start_s
 
-        batch_s(1)  # fills the prefix cache
+        ask(1)  # fills the prefix cache
         for size in BATCH_SIZES:
-            runs_s[size] = [batch_s(size) for _ in range(RUNS)]
+            runs_s[size] = time_in_turns([partial(ask, size)], RUNS, time.perf_counter).ravel().tolist()
             if fmean(runs_s[size]) > LONGEST_S:
                 break
         memory_gib = runner.memory_gib()

@@ -23,12 +23,11 @@ from numpy.typing import NDArray
 
 from coe.errors import InvalidInput, Problem
 from coe.types import BatchTiming
+from coe.utils.timing import SHORTEST_S
 
 MIN_RUNS = 3
 ROUND_RUNS = 10
 CACHE_BYTES = 32 * 2**20
-SHORTEST_S = 1e-9
-"""Replaces a time that is too short for the clock."""
 
 
 def measure(

@@ -19,7 +19,8 @@ from coe.methods.freeze_inference.blocks import Blocks, check_same_function, dev
 from coe.methods.freeze_inference.choice import ExitOutputs, choose, promised
 from coe.methods.freeze_inference.exits import Exit, fit, summary
 from coe.methods.freeze_inference.frozen_model import Frozen
-from coe.types import Fraction, FrozenModel, IntArray, NotNegative, PositiveCount
+from coe.types import FloatArray, Fraction, FrozenModel, IntArray, NotNegative, PositiveCount
+from coe.utils.timing import time_in_turns
 
 DELTA = 0.05
 AT_ONCE = 250
@@ -129,14 +130,14 @@ def _outputs_of(exits: Sequence[Exit], read: Sequence[Tensor], answers: Tensor) 
 
 def _seconds(chain: Sequence[nn.Module], exits: Sequence[Exit], batch: Tensor) -> tuple[Any, Any]:
     """Seconds of a batch, (blocks,) and (exits,); an exit's include the copy of the smaller batch. The best of several rounds."""
-    blocks, looks = np.zeros((ROUNDS, len(chain))), np.zeros((ROUNDS, len(exits)))
-    for turn in range(ROUNDS):
-        here = batch
-        for number, block in enumerate(chain):
-            blocks[turn, number], here = _timed(block, here)
-            if number < len(exits):
-                looks[turn, number], _ = _timed(partial(_remaining, exits[number]), here)
-    return blocks.min(axis=0), looks.min(axis=0)
+    inputs = [batch]
+    with torch.no_grad():
+        for block in chain[:-1]:
+            inputs.append(block(inputs[-1]))
+
+    blocks = [partial(block, x) for block, x in zip(chain, inputs, strict=True)]
+    looks = [partial(_remaining, found, x) for found, x in zip(exits, inputs[1:], strict=True)]
+    return _best_seconds(blocks, batch), _best_seconds(looks, batch)
 
 
 def _remaining(found: Exit, batch: Tensor) -> Tensor:
@@ -144,18 +145,15 @@ def _remaining(found: Exit, batch: Tensor) -> Tensor:
     return batch[found(batch).amax(dim=1) <= 0]
 
 
-def _timed(call: Callable[[Tensor], Tensor], batch: Tensor) -> tuple[float, Tensor]:
-    """Seconds of a call, and its result. On a CPU this is processor time, which other programs do not affect."""
-    clock = time.process_time
-    if batch.is_cuda:
-        torch.cuda.synchronize()
-        clock = time.perf_counter
-    start = clock()
+def _best_seconds(calls: Sequence[Callable[[], object]], batch: Tensor) -> FloatArray:
+    """Return each call's shortest time. On a CPU this is processor time, which other programs do not affect."""
     with torch.no_grad():
-        found = call(batch)
-    if batch.is_cuda:
-        torch.cuda.synchronize()
-    return clock() - start, found
+        return np.asarray(time_in_turns(calls, ROUNDS, _gpu_clock if batch.is_cuda else time.process_time).min(axis=0))
+
+
+def _gpu_clock() -> float:
+    torch.cuda.synchronize()
+    return time.perf_counter()
 
 
 class Measured(FrozenModel):
@@ -222,8 +220,8 @@ def measure(
 def _relative_seconds(frozen: Frozen, items: Tensor, batch_size: int) -> float:
     """The time with exits, as a share of that without: the best of several rounds for every batch."""
     parts = [part.to(device_of(frozen.blocks)) for part in items.split(batch_size)]
-    rounds = [[[_timed(call, part)[0] for call in (frozen, frozen.whole)] for part in parts] for _ in range(ROUNDS)]
-    exits, whole = np.array(rounds).min(axis=0).sum(axis=0)
+    calls = [partial(network, part) for part in parts for network in (frozen.forward, frozen.whole)]
+    exits, whole = _best_seconds(calls, parts[0]).reshape(-1, 2).sum(axis=0)
     return float(exits / whole)
 
 
