@@ -6,7 +6,6 @@ A project adds those that can be found out. A pool that the caller has built is 
 from __future__ import annotations
 
 from collections.abc import Callable, Iterator
-from contextlib import suppress
 from dataclasses import replace
 from functools import partial
 from pathlib import Path
@@ -16,6 +15,7 @@ import numpy as np
 from coe.errors import InvalidInput, Problem, Remedy, gathered, model_location
 from coe.io.data.dataset import DataSet, content_hashes
 from coe.io.storage.proposed_keys import ModelKeys
+from coe.members.checks.evidence import with_labels_in
 from coe.members.checks.missing_markers import (
     PROBED_ROWS,
     ambiguous_columns,
@@ -93,9 +93,7 @@ def _refuse_missing_options(member: Member, pool: Pool, folder: Path, rows: Data
 
 def _with_true_labels(rows: DataSet, pool: Pool) -> DataSet:
     """Return the rows with their labels among the pool's classes. Under `differs`, any of them may be -1 for none."""
-    labels = np.full(len(rows), -1)
-    is_labeled = rows.y >= 0
-    if is_labeled.any():
-        with suppress(InvalidInput):  # labels of other classes say nothing about the model
-            labels[is_labeled] = rows.rows(is_labeled).in_classes(pool.classes).y
-    return replace(rows, y=labels)
+    try:
+        return replace(rows, y=with_labels_in(rows, pool.classes).y)
+    except InvalidInput:  # labels of other classes say nothing about the model
+        return replace(rows, y=np.full(len(rows), -1))

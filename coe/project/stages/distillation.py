@@ -20,6 +20,7 @@ from coe.cascade.search import SPLIT
 from coe.errors import InvalidInput, Problem
 from coe.io.data.dataset import DataSet, content_hashes
 from coe.members.base import make_runner
+from coe.members.checks.evidence import with_labels_in
 from coe.members.code import fingerprint
 from coe.members.devices.assignment import using_all_cores
 from coe.members.predict import answered, batch_size
@@ -259,12 +260,7 @@ class Distillation:
     @cached_property
     def _file_labels(self) -> IntArray:
         """The label of every row as an index into the pool's classes, or -1."""
-        rows = self._inputs.rows
-        labels = rows.y.copy()
-        is_labeled = rows.y >= 0
-        if is_labeled.any():
-            labels[is_labeled] = rows.rows(is_labeled).in_classes(self._inputs.pool.classes).y
-        return labels
+        return with_labels_in(self._inputs.rows, self._inputs.pool.classes).y
 
     @cached_property
     def _choice(self) -> StudentChoice:
