@@ -103,6 +103,10 @@ class TierCaller:
         now_s = self._context.clock()
         return earliest_retry_s([picker.retry_in_s(now_s) for picker in self._health.pickers.values()])
 
+    def is_unresponsive(self) -> bool:
+        """Return whether every placement of every member is unresponsive, and not due for a probe."""
+        return bool(self.retry_in_s()) and all(picker.is_unresponsive for picker in self._health.pickers.values())
+
     # --- Starting a call ----------------------------------------------------------------------------------------------
 
     def request_votes(self, member: str, batch: PendingBatch, rows: IntArray) -> None:

@@ -119,6 +119,11 @@ class PlacementPicker:
         """The indices of the healthy placements."""
         return [index for index in self._traffic if self.breakers[index].is_healthy]
 
+    @property
+    def is_unresponsive(self) -> bool:
+        """Whether all placements are."""
+        return all(self.breakers[index].is_unresponsive for index in self._traffic)
+
     def pick(self, now_s: float = 0.0) -> int | None:
         """Pick the placement for the next call and return its index, or None if all are unresponsive."""
         if len(self._traffic) == 1:

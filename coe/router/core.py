@@ -413,7 +413,7 @@ class RouterCore:
         if cold_start := self._start_if_cold(last_tier.number, 1):
             self._fall_back(query, Cause.parse(cold_start.cause))
             return
-        if last_tier.retry_in_s():
+        if last_tier.is_unresponsive():
             self._fall_back(query, self.diagnosis.of_missing_vote(last_tier.tier.members[0], answer.done_s))
             return
 

@@ -50,7 +50,8 @@ class Fact(NamedTuple):
     Attributes:
         call: For an item, the key of the call that has put it into this state.
         cause: The kind of `Cause` with which it is refused.
-        replicas: The model's replicas when it became a suspect.
+        replicas: For an item, the model's replicas when it became a suspect. For a call that has lost its replica,
+            the running ones at that time.
     """
 
     revision: int
@@ -110,12 +111,15 @@ class Suspects:
         """Return the number of replicas that a trial of this item may still occupy."""
         earlier = self.facts.get(_key(item), _UNKNOWN).replicas
         kept_free = max(running, min(2, earlier)) // 2
-        return running - self.occupied_replicas - kept_free
+        return running - self.occupied_replicas(running) - kept_free
 
-    @property
-    def occupied_replicas(self) -> int:
-        """The replicas that calls with suspects hold or have just cost, behind any router."""
-        return sum(fact.state == State.OCCUPIED for fact in self.facts.values())
+    def occupied_replicas(self, running: int) -> int:
+        """Return how many of the running replicas calls with suspects hold or have just cost, behind any router."""
+        occupied = [fact for fact in self.facts.values() if fact.state == State.OCCUPIED]
+        running_at_losses = [fact.replicas for fact in occupied if fact.replicas]
+
+        no_longer_listed = max([running, *running_at_losses]) - running
+        return len(occupied) - min(no_longer_listed, len(running_at_losses))
 
     def begin_trial(self, item: Item, now_s: float) -> bytes:
         """Record that a suspect is about to go alone, and return the call's key. No other call may take it."""
@@ -129,9 +133,12 @@ class Suspects:
         for key in self._held_back.intersection(map(_key, items)):
             self._revise(key, _cleared(now_s))
 
-    def end_call(self, call: bytes, state: State, now_s: float, *, has_lost_replica: bool = False) -> None:
-        """Record the end of a call, and give this state to the items that no other call has judged since."""
-        freed = Fact(0, State.OCCUPIED, now_s + LOSS_NOTICE_S) if has_lost_replica else _cleared(now_s)
+    def end_call(self, call: bytes, state: State, now_s: float, *, lost_one_of: int = 0) -> None:
+        """Record the end of a call, and give this state to the items that no other call has judged since.
+
+        `lost_one_of` is the number of running replicas, if the call has lost its replica.
+        """
+        freed = Fact(0, State.OCCUPIED, now_s + LOSS_NOTICE_S, replicas=lost_one_of) if lost_one_of else _cleared(now_s)
         self._revise(call, freed)
 
         for key in [key for key in self._held_back if self.facts[key].call == call]:

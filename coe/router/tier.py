@@ -213,6 +213,10 @@ class TierQueue:
         """Return the time until the next probe to a member, or None if a member is healthy."""
         return self._caller.retry_in_s()
 
+    def is_unresponsive(self) -> bool:
+        """Return whether no call would be sent now. One hung replica of several does not cause that."""
+        return self._caller.is_unresponsive()
+
     def resize(self, deployment: str, replicas: int) -> None:
         """Adjust the limits to a deployment's current number of replicas."""
         self._capacity.resize(deployment, replicas)

@@ -145,7 +145,8 @@ class Trials:
     def is_stuck_alone(self, call: OpenCall) -> bool:
         """Return whether a call's items are blamed for its delay, while another replica is free of such calls."""
         member = call.attempt.member
-        return call.is_suspect and self._suspects[member].occupied_replicas < self._health.running_replicas(member)
+        running = self._health.running_replicas(member)
+        return call.is_suspect and self._suspects[member].occupied_replicas(running) < running
 
     def _blames_items(self, call: OpenCall) -> bool:
         """Return whether an overdue call may be stuck on its own items. No item occupies a hosted model."""
@@ -186,7 +187,7 @@ class Trials:
 
         unjudged = State.CLEARED if attempt.trial is None else State.SUSPECT
         if isinstance(error, NodeLost):
-            suspects.end_call(key, unjudged, now_s, has_lost_replica=True)
+            suspects.end_call(key, unjudged, now_s, lost_one_of=self._health.running_replicas(attempt.member))
         elif call.is_suspect and isinstance(error, ConnectionError | DeviceLost):
             self._on_replica_lost(call, key, is_input_to_blame=isinstance(error, DeviceLost))
         elif isinstance(error, Withdrawn | NoReplica | ConnectionError):  # It never ran.
@@ -200,10 +201,11 @@ class Trials:
         attempt = call.attempt
         suspects = self._suspects[attempt.member]
 
-        has_spare = suspects.spare_replicas(attempt.queries[0].item, self._health.running_replicas(attempt.member)) > 0
+        running = self._health.running_replicas(attempt.member)
+        has_spare = suspects.spare_replicas(attempt.queries[0].item, running) > 0
         has_trial = has_spare and attempt.trial is None and not (is_input_to_blame or self._may_escalate)
         attempt.may_retry &= has_trial
 
         may_bar = self._context.bars_items or not call.is_overdue
         state = State.BARRED if may_bar and len(attempt.queries) == 1 and not has_trial else State.SUSPECT
-        suspects.end_call(key, state, self._context.clock(), has_lost_replica=True)
+        suspects.end_call(key, state, self._context.clock(), lost_one_of=running)

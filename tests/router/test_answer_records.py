@@ -382,7 +382,7 @@ def test_a_withheld_answer_that_is_given_after_all_names_the_obstacle(obstacle, 
     service = tightened({"small": [sure(1)]}, Cascade(tiers=(gate("small"), Tier(members=("large", "other")))))
     last_tier = service.core.tiers[1]
     if obstacle == "down":
-        last_tier.retry_in_s = lambda: 3.0
+        last_tier.is_unresponsive = lambda: True
         service.core.diagnosis.models["large"].on_fault(START_S, MODEL_MISSING)
     else:
         last_tier.offer = list

@@ -137,7 +137,7 @@ def test_a_withheld_answer_is_a_fallback_if_the_last_tier_cannot_take_it(obstacl
     service, rows = tightened(cold_tiers=cold_tiers, demand=demand, rejects_degraded=rejects_degraded)
     last_tier = service.core.tiers[-1]
     if obstacle == "down":
-        last_tier.retry_in_s = lambda: 3.0
+        last_tier.is_unresponsive = lambda: True
     if obstacle == "busy":
         last_tier.intake.held = 150
 
