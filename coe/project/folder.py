@@ -75,7 +75,7 @@ class ProjectFolder:
         self.file: ProjectFile = self._read_file()
         self.cache = ProjectCache(self.folder)
         self.name = self.file.name or default_name(self.folder.resolve().name)
-        self.progress: Progress = progress or _ignore_progress
+        self.progress: Progress = progress or ignore_progress
         self.go_on = go_on
         recall_service(self)
 
@@ -127,7 +127,7 @@ def locked(project: ProjectFolder, purpose: str) -> Iterator[None]:
         project.cache.make_folder()
 
     version = file_version(project.folder / FILE)
-    notify = log.warning if project.progress is _ignore_progress else partial(announce, project)
+    notify = log.warning if project.progress is ignore_progress else partial(announce, project)
     with hold_lock(project.cache.folder, purpose, notify) as state:
         if state is LockState.ACQUIRED:
             tidy(project.folder)
@@ -200,5 +200,5 @@ def default_name(folder_name: str) -> str:
     return f"{ascii_name or 'project'}-{digest(unaccented)[:6]}"
 
 
-def _ignore_progress(step: str, done: int, total: int) -> None:
+def ignore_progress(step: str, done: int, total: int) -> None:
     pass

@@ -13,6 +13,7 @@ from coe.cli import main
 from coe.deploy.fleets.folder import FleetFolder
 from coe.errors import InvalidInput
 from coe.project.file import read_project
+from coe.project.progress import Activity
 from coe.types.fleets import FleetPlan
 from tests.support.tenants_case import MACHINES, write_fleet, write_tenant
 
@@ -108,6 +109,7 @@ def test_a_price_list_is_relative_to_the_fleet_and_an_unlisted_folder_inherits_n
             r"service\.scaling\.max_cost: cannot be set in a fleet",
         ),
         ({"risk": {"data": "gone.csv"}}, r"gone\.csv: does not exist"),
+        ({"risk": {"models": {"small": "risk_models:small", "large": "gone.onnx"}}}, r"risk: .*models\.large.*gone"),
     ],
 )
 def test_what_a_fleet_cannot_plan_is_refused_before_any_model_runs(tmp_path, changes, message):
@@ -116,6 +118,17 @@ def test_what_a_fleet_cannot_plan_is_refused_before_any_model_runs(tmp_path, cha
     with pytest.raises(InvalidInput, match=message):
         FleetFolder(folder).plan()
     assert not list(folder.glob("*/.coe/predictions.npz"))
+
+
+def test_each_step_of_the_progress_names_its_project(tmp_path):
+    steps = []
+    fleet = FleetFolder(write_fleet(tmp_path / "shop"), lambda step, *_: steps.append(step))
+
+    for project in fleet.projects.values():
+        project.progress(Activity("planning"), 0, 1)
+
+    assert steps == ["intent: planning", "reviews: planning", "risk: planning"]
+    assert all(isinstance(step, Activity) for step in steps)
 
 
 def test_a_project_may_repeat_the_keys_of_its_fleet(tmp_path):

@@ -6,18 +6,20 @@ import logging
 from collections.abc import Iterator, Mapping, Sequence
 from contextlib import contextmanager, suppress
 from dataclasses import replace
+from functools import partial
 from pathlib import Path
 
 from coe.deploy.services.deployable import missing_data
 from coe.deploy.services.deployment_record import input_digests, settings_digests
 from coe.deploy.services.project import ClassifierProject
-from coe.errors import CannotCertify, Infeasible, InvalidInput, Problem, command_folder
+from coe.errors import CannotCertify, Infeasible, InvalidInput, Problem, command_folder, gathered
 from coe.io.storage import files
+from coe.members.shorthand import member_from
 from coe.placement.joint.planner import Tenant, plan_fleet
 from coe.project.cache import ProjectCache, digest
 from coe.project.file import FILE
 from coe.project.fleet_file import read_fleet, tenant_problems
-from coe.project.folder import Confirm, Progress, default_name, run_as_reader
+from coe.project.folder import Confirm, Progress, default_name, ignore_progress, run_as_reader
 from coe.project.offers import is_cluster, offers_of
 from coe.project.progress import Activity
 from coe.project.stages.stored_simulations import reusing_simulations
@@ -42,12 +44,12 @@ class FleetFolder:
         self.file = read_fleet(folder)
         self.name = self.file.name or default_name(folder.resolve().name)
         self.cache = ProjectCache(folder)
-        self.progress: Progress = progress or (lambda *_: None)
+        self.progress: Progress = progress or ignore_progress
 
         self.projects: dict[str, ClassifierProject] = {}
         for name in self.file.projects:
             with naming_project(folder / name):
-                self.projects[name] = ClassifierProject(folder / name, progress, go_on)
+                self.projects[name] = ClassifierProject(folder / name, _for_project(self.progress, name), go_on)
 
     def plan(self, fixed: Mapping[str, Plan] | None = None) -> FleetPlan:
         """Return the joint plan. Projects that are served and unchanged keep theirs, if the others fit beside them.
@@ -117,6 +119,11 @@ class FleetFolder:
         if problems:
             raise InvalidInput(problems)
 
+        # The checks of the first projects may take many minutes.
+        for project in self.projects.values():
+            with naming_project(project.folder):
+                gathered(*(partial(member_from, *model, project.folder) for model in project.file.models.items()))
+
         # A mistake in the fleet's keys must name the fleet's file.
         file = next(iter(self.projects.values())).file
         if not is_cluster(file):
@@ -157,6 +164,13 @@ class FleetFolder:
     def _read(self, name: str) -> FleetPlan | None:
         path = self.cache.path(name)
         return files.read(path, FleetPlan) if path.exists() else None
+
+
+def _for_project(progress: Progress, name: str) -> Progress:
+    """Return a callback that names a project in each step. Steps with one name would share their bar and its clock."""
+    if progress is ignore_progress:
+        return progress
+    return lambda step, done, total: progress(type(step)(f"{name}: {step}"), done, total)
 
 
 @contextmanager
