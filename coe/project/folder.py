@@ -201,4 +201,4 @@ def default_name(folder_name: str) -> str:
 
 
 def ignore_progress(step: str, done: int, total: int) -> None:
-    pass
+    """Do nothing, for a caller that shows no progress."""
