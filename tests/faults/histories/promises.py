@@ -10,7 +10,7 @@ from scipy.special import bdtr
 from coe.cost.node_room import ROUTER_GIB
 from coe.ledger.report.sums.audits import audited, audited_by_hour
 from coe.ledger.summing import Tally
-from coe.types.causes import QUEUE_FULL
+from coe.types.causes import MODEL_HUNG, QUEUE_FULL
 from coe.types.records import Answer, Audit
 from tests.faults.histories.clients import REPEATED_ID, REQUEST_ITEMS, Reply
 from tests.faults.histories.draws import FIRST_OF_THREE, LAST, LOOSE, STRICT
@@ -204,7 +204,9 @@ def other_clients_are_answered(history: History) -> Iterator[str]:
 
     # Uploads can overload the audits. `tighten` then escalates every answer, for which the last tier may have no room.
     if setting.tighten and setting.has_uploads:
-        excused.update(reply.row.serial for reply in history.replies if _is_degraded_by_full_queue(reply))
+        is_last_tier_paused = (setting.fault, setting.victim, setting.replicas) == ("pause", LAST, 1)
+        causes = (QUEUE_FULL, MODEL_HUNG) if is_last_tier_paused else (QUEUE_FULL,)
+        excused.update(reply.row.serial for reply in history.replies if _is_degraded_by(causes, reply))
 
     # A tier rejects a bulk request that another would delay by more than the SLO.
     if setting.labels and setting.has_load_test:
@@ -224,5 +226,5 @@ def _rejected_bulk(history: History) -> Iterator[Reply]:
     return (r for r in history.replies if r.request_items == REQUEST_ITEMS and r.query_id in rejected_ids)
 
 
-def _is_degraded_by_full_queue(reply: Reply) -> bool:
-    return reply.answer is not None and reply.answer.degraded and reply.answer.cause.startswith(QUEUE_FULL)
+def _is_degraded_by(causes: tuple[str, ...], reply: Reply) -> bool:
+    return reply.answer is not None and reply.answer.degraded and reply.answer.cause.startswith(causes)
