@@ -204,9 +204,11 @@ def other_clients_are_answered(history: History) -> Iterator[str]:
 
     # Uploads can overload the audits. `tighten` then escalates every answer, for which the last tier may have no room.
     if setting.tighten and setting.has_uploads:
-        is_last_tier_paused = (setting.fault, setting.victim, setting.replicas) == ("pause", LAST, 1)
-        causes = (QUEUE_FULL, MODEL_HUNG) if is_last_tier_paused else (QUEUE_FULL,)
-        excused.update(reply.row.serial for reply in history.replies if _is_degraded_by(causes, reply))
+        overloaded = {reply.router for reply in history.replies if _is_degraded_by((QUEUE_FULL,), reply)}
+        replies = (reply for reply in history.replies if reply.router in overloaded)
+
+        # While a call is overdue, a full queue is put down to its model.
+        excused.update(reply.row.serial for reply in replies if _is_degraded_by((QUEUE_FULL, MODEL_HUNG), reply))
 
     # A tier rejects a bulk request that another would delay by more than the SLO.
     if setting.labels and setting.has_load_test:
