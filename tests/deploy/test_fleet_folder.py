@@ -132,7 +132,11 @@ def test_each_step_of_the_progress_names_its_project(tmp_path):
 
 
 def test_a_project_may_repeat_the_keys_of_its_fleet(tmp_path):
-    FleetFolder(write_fleet(tmp_path, risk={"machines": MACHINES})).validate()
+    fleet = FleetFolder(write_fleet(tmp_path, risk={"machines": MACHINES}))
+
+    fleet.validate()
+
+    assert fleet.projects["risk"].file.machines == fleet.projects["intent"].file.machines
 
 
 @pytest.mark.parametrize(

@@ -136,8 +136,10 @@ def test_a_withheld_answer_is_a_fallback_if_the_last_tier_cannot_take_it(obstacl
     cold_tiers = cold(2) if obstacle == "cold" else None
     service, rows = tightened(cold_tiers=cold_tiers, demand=demand, rejects_degraded=rejects_degraded)
     last_tier = service.core.tiers[-1]
+    last_tier.offer = mock.Mock(wraps=last_tier.offer)
     if obstacle == "down":
-        last_tier.is_unresponsive = lambda: True
+        (breaker,) = last_tier._caller._health.pickers["large"].breakers
+        breaker.on_timeout(now_s=1e12, sent_s=0.0)
     if obstacle == "busy":
         last_tier.intake.held = 150
 
@@ -145,6 +147,7 @@ def test_a_withheld_answer_is_a_fallback_if_the_last_tier_cannot_take_it(obstacl
 
     assert isinstance(answer, Unanswered) if rejects_degraded else (answer.tier, answer.status) == (0, "fallback")
     assert service.batches == [("small", 1)]
+    assert not last_tier.offer.called
     assert demand.on_shed.call_args_list == [mock.call(2, 1)] * (obstacle == "busy")
     assert demand.on_cold_tier.call_args_list == [mock.call(2, 1)] * (obstacle == "cold")
 
