@@ -146,7 +146,7 @@ def _remaining(found: Exit, batch: Tensor) -> Tensor:
 
 
 def _best_seconds(calls: Sequence[Callable[[], object]], batch: Tensor) -> FloatArray:
-    """Return each call's shortest time. On a CPU this is processor time, which other programs do not affect."""
+    """Return each call's shortest time. Without a GPU, it is CPU time, which other programs do not affect."""
     with torch.no_grad():
         return np.asarray(time_in_turns(calls, ROUNDS, _gpu_clock if batch.is_cuda else time.process_time).min(axis=0))
 
