@@ -34,32 +34,24 @@ DEFAULT_DATA = Path(".cache/data")
 
 _PLACEMENT = ("vision_imagenet", "prices_cloud", "throughput_mlperf")
 FOLDERS: Mapping[str, tuple[str, ...]] = {
-    "engines": ("text_teachers",),
     "gpu_estimates": ("throughput_timm",),
     "heterogeneous": _PLACEMENT,
-    "logged_answers": ("text_teachers",),
     "logs_before_vllm": ("text_logs", "text_teachers"),
     "learned": ("vision_imagenet",),
-    "llm_placement": ("trace_azure_llm", "llm_zeroeval"),
     "llm_speed": ("llm_speed",),
     "peaks": ("text_teachers", "trace_days", "vision_imagenet"),
     "placement": _PLACEMENT,
-    "replay": ("text_logs", "text_teachers"),
     "roofline": ("throughput_timm", "throughput_mlperf"),
     "shared_fleets": ("trace_days",),
 }
 """The folders that a benchmark reads when it gets `$DATA` itself. A command that names `$DATA/FOLDER` needs only that folder."""
 PACKAGES: Mapping[str, tuple[str, ...]] = {
-    "engines": ("transformers",),
-    "logged_answers": ("transformers",),
     "unfitted_gpu_times": ("torch",),
     "logs_before_vllm": ("onnxruntime", "transformers"),
-    "llm_placement": ("pulp",),
     "network_speed": ("timm", "transformers"),
     "packed_texts": ("transformers",),
     "text_host_time": ("transformers",),
     "placement": ("pulp",),
-    "replay": ("onnxruntime", "tokenizers"),
     "served_ensemble": ("transformers",),
 }
 """Packages that a benchmark needs beyond those of `make demo`."""

@@ -109,7 +109,7 @@ def loaded(folder: Path, task: str, members: tuple[str, ...], cost: str, seed: i
     asked = PredictionOptions(
         task=task, members=members, cost=cost, splits=SPLITS, seed=seed, complete=0.9, uncosted="drop"
     )
-    found = import_predictions(f"benchmarks.datasets.readers.{kind}:read", folder, asked)
+    found = import_predictions(f"tests.support.readers.{kind}:read", folder, asked)
     calls = constant(dict.fromkeys(found.table.members, 1.0), "calls", "every call counts as 1")
     costs = calls if found.costs is None else call_costs(found.costs, found.table)
     name = f"{folder.name}{'/' + task if task else ''}"

@@ -29,11 +29,9 @@ from pathlib import Path
 import numpy as np
 import pandas as pd
 import yaml
+from transformers import AutoTokenizer, LlamaConfig
 
 import coe
-from benchmarks.classifiers.engines import VLLM
-from benchmarks.classifiers.logged_answers import write_llama_config
-from benchmarks.classifiers.replay import TASKS
 from benchmarks.figures import publish
 from coe.cascade.evaluate import route, routing_stats
 from coe.cli.console import quiet_solver
@@ -51,7 +49,15 @@ from coe.types.observations import ObservedReach
 from coe.types.tables import PredictionTable
 from deployments.measuring import log
 
-LOGS = TASKS | {"Banking77, GPT-3.5": ("text_teachers/banking77_llm_answers.csv.gz", "gpt35")}
+LOGS = {
+    "hate speech, Llama 2": ("text_logs/hate_speech.csv.gz", "llama2"),
+    "hate speech, GPT-3.5": ("text_logs/hate_speech.csv.gz", "gpt35"),
+    "emotions, Llama 2": ("text_logs/emotions.csv.gz", "llama2"),
+    "emotions, GPT-3.5": ("text_logs/emotions.csv.gz", "gpt35"),
+    "financial news, Mixtral": ("text_logs/financial_news.csv.gz", "mixtral"),
+    "Banking77, GPT-4": ("text_teachers/banking77_llm_answers.csv.gz", "gpt4"),
+    "Banking77, GPT-3.5": ("text_teachers/banking77_llm_answers.csv.gz", "gpt35"),
+}
 WORK = Path(".cache/logs")
 ROWS = 4000
 OUTSIDE_ROWS = 700
@@ -60,6 +66,9 @@ LOAD_PER_S = 1000
 OTHER_LOADS_PER_S = (100, 5000)
 PROMPT = "Answer with exactly one of these classes: {classes}. Text: {item}"
 MACHINES = ["aws/c7i.xlarge", "aws/g4dn.xlarge", "aws/g6.xlarge", "aws/g6e.xlarge"]
+VLLM = "vllm serve llama-8b --port {port} --max-model-len 4096"
+TOKENIZER = "HuggingFaceTB/SmolLM2-135M-Instruct"
+TOKENIZER_REVISION = "12fd25f77366fa6b3b4b768ec3050bf629380bac"
 
 
 def split_log(path: Path, column: str, max_rows: int, seed: int) -> tuple[pd.DataFrame, pd.DataFrame]:
@@ -71,6 +80,26 @@ def split_log(path: Path, column: str, max_rows: int, seed: int) -> tuple[pd.Dat
     rows = rows[["text", "answer"]].sample(frac=1, random_state=seed)
     outside_rows = min(OUTSIDE_ROWS, round(MAX_OUTSIDE_SHARE * len(rows)))
     return rows.iloc[outside_rows:], rows.iloc[:outside_rows]
+
+
+def write_llama_config(folder: Path) -> None:
+    """Write the configuration of Llama 3.1 8B into the subfolder `llama-8b`.
+
+    Llama's tokenizer needs a license, so this has SmolLM2's smaller vocabulary, and 7.4 billion parameters.
+    """
+    LlamaConfig(
+        architectures=["LlamaForCausalLM"],
+        vocab_size=49_152,
+        hidden_size=4096,
+        intermediate_size=14_336,
+        num_hidden_layers=32,
+        num_attention_heads=32,
+        num_key_value_heads=8,
+        max_position_embeddings=131_072,
+    ).save_pretrained(folder / "llama-8b")
+
+    tokenizer = AutoTokenizer.from_pretrained(TOKENIZER, revision=TOKENIZER_REVISION)
+    tokenizer.save_pretrained(folder / "llama-8b")
 
 
 def write_project(folder: Path, rows: pd.DataFrame) -> None:
@@ -153,14 +182,6 @@ def _folders(name: str, work: Path, *settings: int) -> tuple[Path, Path]:
     file, column = LOGS[name]
     texts = Path(file).name.partition(".")[0]
     return work / "-".join([texts, column, *map(str, settings)]), work / "embeddings" / texts
-
-
-def checked_project(name: str, data: Path, work: Path) -> Path:
-    """Return the project of a log's first split, which is written and checked unless it exists."""
-    folder, _ = _folders(name, work, ROWS, 0)
-    if not (folder / ".coe" / PLAN_FILE).exists():
-        measure(name, data, work, ROWS, 0)
-    return folder
 
 
 def price_outside(folder: Path, outside: pd.DataFrame, embeddings: Path) -> dict[str, object]:

@@ -21,8 +21,6 @@ from benchmarks.datasets import (
     bfcl,
     cifar10,
     evouna,
-    goemotions,
-    headlines,
     imagenet,
     karpenter,
     llm_speed,
@@ -30,7 +28,6 @@ from benchmarks.datasets import (
     mmlu_pro,
     timm,
     traces,
-    uci,
     zeroeval,
 )
 from benchmarks.datasets.dataset import DataSet, PinnedFile
@@ -51,10 +48,6 @@ DATA_SETS = {
         banking77.QUESTIONS,
         banking77.TEACHERS,
         answer_logs.DATA_SET,
-        goemotions.DATA_SET,
-        headlines.DATA_SET,
-        uci.LETTER,
-        uci.TABLES,
         cifar10.DATA_SET,
         timm.DATA_SET,
         llm_speed.DATA_SET,

@@ -7,15 +7,13 @@ money     Replays recorded answers, drawn at random from each data set, through 
           includes shadow mode and audits. The expensive model is the most accurate of the most expensive third of the
           models. The cheap models are the four most accurate ones that cost at most a tenth as much (a fifth or a third
           if fewer than two do). If a reply differs, the recorded judgment decides whether it is worse.
-facts     The same for factual questions with human judgments, under several guarantees: the bill, the number of replies
-          to judge, and the share of cold starts that violate the guarantee.
 honesty   Simulated streams in which a known share of the requests would get a worse reply, under a guarantee of 2%: how
           many streams ever save when that share is just above 2%, how soon they save when it is below, and how soon
           they stop after it rises.
 route     The same streams through a whole route, with its budget, loans, stops and dropped models.
 speed     Throughput and added latency; see `benchmarks.gateway.gateway_speed`.
 
-Only money and facts need --data.
+Only money needs --data.
 """
 
 from __future__ import annotations
@@ -27,7 +25,6 @@ from pathlib import Path
 import numpy as np
 
 from benchmarks.figures import publish, save
-from benchmarks.gateway.facts import facts
 from benchmarks.gateway.gateway_speed import speed
 from benchmarks.gateway.recorded_replies import SUBSET, read_sets
 from benchmarks.gateway.route_replay import Row, replay
@@ -151,7 +148,6 @@ def route(args: argparse.Namespace) -> list[Row]:
 
 PHASES: Mapping[str, Callable[[argparse.Namespace], list[Row]]] = {
     "money": money,
-    "facts": facts,
     "honesty": honesty,
     "route": route,
     "speed": speed,

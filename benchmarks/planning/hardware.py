@@ -80,7 +80,7 @@ def hardware(data: Path, most_offers: int | None = None, spot: bool = False) -> 
         day="2026-07-20", skip_unusable=True, markets=("on_demand", "spot") if spot else ("on_demand",)
     )
     prices, _ = import_prices(
-        "benchmarks.datasets.readers.cloud_vm:read", [data / "prices_cloud" / "cloud_vm_prices.csv.gz"], asked
+        "tests.support.readers.cloud_vm:read", [data / "prices_cloud" / "cloud_vm_prices.csv.gz"], asked
     )
     speed = speeds(data)
     known = [o for o in prices.offers if o.accelerators_per_node and o.region in REGIONS and _name(o) in speed]

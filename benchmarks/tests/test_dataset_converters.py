@@ -26,16 +26,15 @@ from benchmarks.datasets import (
     mmlu_pro,
     timm,
     traces,
-    uci,
     zeroeval,
 )
 from benchmarks.datasets.bfcl_calls import canonical_answer
 from benchmarks.datasets.llm_prices import PRICES, PRICES_PATH
-from benchmarks.datasets.readers import topk
 from benchmarks.datasets.tokenizer import VOCABULARY, VOCABULARY_PATH, Tokenizer
 from benchmarks.gateway.recorded_replies import read_sets
 from benchmarks.planning.hardware import YARDSTICK, gunzipped_rows, hardware, imagenet_throughputs
 from coe.members.recorded.importing import PredictionOptions
+from tests.support.readers import topk
 
 TIMM_FILE = {
     "results/benchmark-infer-amp-nchw-pt240-cu124-rtx4090.csv": (
@@ -393,24 +392,20 @@ def test_banking77_keeps_line_breaks_in_questions(convert):
 def test_teachers_answers_and_sentiments_get_their_names(convert):
     sources = {
         banking77.BANKING77: {"banking_data/categories.json": ["Refund", "card"]},
-        banking77.OCATS: {"test.csv": "text,label,gpt-label\nWhere?,0,1\nWhy?,1,2\n"},
-        uci.SENTENCES: {"imdb.txt": "Slow\u0085and dull.  \t0\nNo tab    0\nGreat.\t1\n"},
+        banking77.OCATS: {
+            "test.csv": "text,label,gpt-label,gpt35-label_rep\nWhere?,0,1,0\n",
+            "dev.csv": "text,label,gpt-label\nWhy?,1,2\n",
+        },
+        banking77.SENTENCES: {"imdb.txt": "Slow\u0085and dull.  \t0\nNo tab    0\nGreat.\t1\n"},
     }
     folder = convert(banking77.TEACHERS, sources)
 
-    assert [row["gpt4"] for row in gunzipped_rows(folder / "banking77_llm_answers.csv.gz")] == ["Refund", "unknown"]
+    answers = [(row["gpt4"], row["gpt35"]) for row in gunzipped_rows(folder / "banking77_llm_answers.csv.gz")]
+    assert answers == [("Refund", "card"), ("unknown", "")]
     assert gunzipped_rows(folder / "review_sentences.csv.gz") == [
         {"text": "Slow\u0085and dull.", "label": "NEGATIVE"},
         {"text": "Great.", "label": "POSITIVE"},
     ]
-
-
-def test_uci_tables_get_a_header(convert):
-    letters = convert(uci.LETTER, {uci.LETTERS: {"data/letter-recognition.data": "1 " * 15 + "9 T\n"}})
-    adult = convert(uci.TABLES, {uci.ADULT: {"data/adult.data": "39, " + "?, " * 13 + ">50K\n\n"}})
-
-    assert [(row["f15"], row["label"]) for row in gunzipped_rows(letters / "train.csv.gz")] == [("9", "T")]
-    assert [(row["age"], row["income"]) for row in gunzipped_rows(adult / "adult_income.csv.gz")] == [("39", ">50K")]
 
 
 def test_llm_speed_leaves_out_disaggregated_serving(convert):

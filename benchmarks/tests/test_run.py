@@ -14,7 +14,7 @@ from benchmarks.run import FOLDERS, PAGE, ROOT, Command, commands, main
 
 QUOTED = run.read_commands()
 MODULES = sorted({command.module for command in QUOTED})
-TOOLS = {"run", "build", "open_streams", "replay_provider"}
+TOOLS = {"run", "build", "replay_provider"}
 """Programs in benchmarks/ that measure nothing themselves."""
 WRITE_USAGES = """
 import contextlib, runpy, sys
@@ -122,10 +122,12 @@ def test_a_mistyped_data_folder_is_an_error(page: Path, capsys: pytest.CaptureFi
 
 
 def test_missing_folders_and_packages_are_named(tmp_path: Path, monkeypatch: pytest.MonkeyPatch) -> None:
-    monkeypatch.setattr(run, "PACKAGES", {"llm_placement": ("no_such_package",)})
-    (tmp_path / "llm_zeroeval").mkdir()
-    assert Command("python -m benchmarks.planning.llm_placement --data $DATA").missing({"DATA": str(tmp_path)}) == [
-        f"no folder {tmp_path / 'trace_azure_llm'}; run: make bench-data ONLY=llm_placement DATA={tmp_path}",
+    monkeypatch.setattr(run, "PACKAGES", {"logs_before_vllm": ("no_such_package",)})
+    (tmp_path / "text_teachers").mkdir()
+    assert Command("python -m benchmarks.classifiers.logs_before_vllm --data $DATA").missing(
+        {"DATA": str(tmp_path)}
+    ) == [
+        f"no folder {tmp_path / 'text_logs'}; run: make bench-data ONLY=logs_before_vllm DATA={tmp_path}",
         "no_such_package is not installed",
     ]
 

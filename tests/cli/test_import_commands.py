@@ -27,7 +27,7 @@ def command(tmp_path, monkeypatch, capsys):
 
 def test_predictions_are_imported_with_their_costs(command):
     texts(Path())
-    line = "import predictions benchmarks.datasets.readers.texts:read . --costs costs.yaml -o new.npz"
+    line = "import predictions tests.support.readers.texts:read . --costs costs.yaml -o new.npz"
 
     assert "remove --costs" in command(line, exit_code=2)
     assert "add --drop-uncosted" in command(f"{line} --cost listed", exit_code=2)
@@ -42,7 +42,7 @@ def test_one_task_is_imported_without_its_incomplete_models(command):
     Path("sums_questions.csv").write_text("item_id,gold\ns1,1\ns2,2\ns3,3\n")
     Path("sums_answers.csv").write_text("item_id,rare,frequent\ns1,1,1\ns2,,2\ns3,,\n")
 
-    command("import predictions benchmarks.datasets.readers.texts:read . --task sums --complete 0.5 -o new.npz")
+    command("import predictions tests.support.readers.texts:read . --task sums --complete 0.5 -o new.npz")
 
     table = coe.read("new.npz")
     assert (table.members, table.items.tolist()) == (("frequent",), ["s1", "s2"])

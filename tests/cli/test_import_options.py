@@ -11,7 +11,7 @@ from coe.cli.main import run
 
 SAMPLES = Path(__file__).parents[1] / "samples"
 LATENCIES = "Model,Accel,Trials,batchsize,50th_pct,90th_pct\n"
-READER = "benchmarks.datasets.readers.batch_latency:read"
+READER = "tests.support.readers.batch_latency:read"
 PROFILES = f"import profiles {READER} latencies.csv --date 2026-01-01 --p99-factor 1.2 --memory-gib 1"
 
 

@@ -33,7 +33,7 @@ from tests.support.published_data import DATA, needs_data, skip_without
 ROOT = Path(__file__).parents[2]
 SAMPLES = ROOT / "tests/samples"
 SNAPSHOT = ROOT / "coe/cost/prices.json"
-CLOUDS = "benchmarks.datasets.readers.cloud_vm:read"
+CLOUDS = "tests.support.readers.cloud_vm:read"
 NO_PROVIDER = (CLOUDS, "litellm")
 """Kinds whose files say whose prices they hold."""
 

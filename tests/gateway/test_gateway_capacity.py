@@ -29,7 +29,7 @@ def gateway(folder, *options):
     provider, port = free_port(), free_port()
     write(folder, f"http://127.0.0.1:{provider}", port)
     with (
-        running([sys.executable, "-m", "benchmarks.gateway.open_streams", "serve", str(provider)], provider),
+        running([sys.executable, "-m", "tests.gateway.waiting_provider", str(provider)], provider),
         running([sys.executable, "-c", LIMITED, "gateway", str(folder), "--yes", *options], port),
     ):
         yield port

@@ -23,7 +23,7 @@ from coe.types.tables import PredictionTable
 from tests.members.recorded_case import texts
 from tests.support.published_data import DATA, skip_without
 
-TEXTS, TOPK, APIS = (f"benchmarks.datasets.readers.{kind}:read" for kind in ("texts", "topk", "apis"))
+TEXTS, TOPK, APIS = (f"tests.support.readers.{kind}:read" for kind in ("texts", "topk", "apis"))
 
 
 def test_texts_become_a_table_with_prices_by_token(tmp_path: Path) -> None:

@@ -3,6 +3,7 @@
 from __future__ import annotations
 
 import ast
+import re
 import subprocess
 import sys
 from collections.abc import Iterator
@@ -199,13 +200,12 @@ def test_the_pure_half_imports_no_models_and_no_ledger_files() -> None:
 
 def test_tests_import_nothing_from_benchmarks() -> None:
     """What both need belongs in `tests/support/`, and a benchmark's own tests in `benchmarks/tests/`."""
-    wrong = {
-        f"{module_of(path)} imports {module}"
+    import_or_dotted_path = re.compile(r'(?:from|import) benchmarks\b|"[^"`\n]*\bbenchmarks\.\w+\.')
+    wrong = [
+        module_of(path)
         for path in (ROOT / "tests").rglob("*.py")
-        if "benchmarks" in path.read_text(encoding="utf-8")
-        for module in imports(path, for_types=True)
-        if module.partition(".")[0] == "benchmarks"
-    }
+        if path != Path(__file__) and import_or_dotted_path.search(path.read_text(encoding="utf-8"))
+    ]
     assert not wrong
 
 

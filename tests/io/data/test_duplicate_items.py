@@ -103,7 +103,7 @@ def test_copies_in_an_import_count_once_and_splits_are_drawn_among_contents(tmp_
 def test_a_question_that_was_asked_twice_counts_once(tmp_path: Path) -> None:
     (tmp_path / "questions.csv").write_text("item_id,question,gold\nq1,3 + 4?,7\nq2,3 + 5?,8\nq3,3 + 4?,7\n")
     (tmp_path / "answers.csv").write_text("item_id,m\nq1,7\nq2,8\nq3,7\n")
-    found = import_predictions("benchmarks.datasets.readers.texts:read", tmp_path, PredictionOptions())
+    found = import_predictions("tests.support.readers.texts:read", tmp_path, PredictionOptions())
     assert found.table.items.tolist() == ["q1", "q2"]
     assert "1 of 3 rows are duplicates: each distinct row counts once" in found.notes
 

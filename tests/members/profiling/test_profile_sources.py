@@ -25,7 +25,7 @@ from tests.support.published_data import DATA, needs_data
 SAMPLES = Path(__file__).parents[2] / "samples"
 
 TIMM = {"day": "2024-08-21", "accelerator": "RTX-3090", "precision": "fp16", "p99_factor": 1.2}
-PROTEUS = "benchmarks.datasets.readers.batch_latency:read"
+PROTEUS = "tests.support.readers.batch_latency:read"
 TABLE = {"day": "2024-01-01", "rename": {"some_gpu": "T4"}, "p99_factor": 1.2, "memory_gib": 1.0}
 TRITON = {"day": "2026-11-01", "member": "inception", "accelerator": "T4", "memory_gib": 2.0, "batch_sizes": (4,)}
 VLLM = {"accelerator": "H100-80GB", "memory_gib": 70.0}

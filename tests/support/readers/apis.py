@@ -13,7 +13,6 @@ from pathlib import Path
 
 import numpy as np
 
-from benchmarks.datasets.readers.columns import column_of
 from coe.errors import InvalidInput, Problem
 from coe.members.recorded.importing import (
     PredictionOptions,
@@ -26,6 +25,7 @@ from coe.members.recorded.importing import (
 )
 from coe.types import ABSTAINED, Costs
 from coe.types.tables import PredictionTable
+from tests.support.readers.columns import column_of
 
 
 def read(path: Path, options: PredictionOptions) -> Recorded:

@@ -15,7 +15,6 @@ from pathlib import Path
 import numpy as np
 from numpy.typing import NDArray
 
-from benchmarks.datasets.readers.columns import column_of
 from coe.errors import InvalidInput, Problem
 from coe.io.data.dataset import content_hashes
 from coe.io.llm.extractors import extraction
@@ -30,6 +29,7 @@ from coe.members.recorded.importing import (
 )
 from coe.types import ABSTAINED, MISSING_VOTE, Costs, TokenPrice
 from coe.types.tables import PredictionTable
+from tests.support.readers.columns import column_of
 
 NOTHING_FOUND = "-"
 NOT_ASKED = ("item_id", "question_id", "gold", "category")
