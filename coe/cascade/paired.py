@@ -145,35 +145,41 @@ def _lower_tail(statistic: float, items: int, epsilon: float, target: float, gai
 
     The number of discordant items D = L + G is binomial with rate l + g. Given D, L is binomial with rate l / (l + g).
     """
-    tails = np.empty(len(gain_rates))
-    for index, gain_rate in enumerate(gain_rates.tolist()):
-        discordance = min(max(2 * gain_rate + epsilon, 0.0), 1.0)
-        loss_share = min(max((gain_rate + epsilon) / discordance, 0.0), 1.0) if discordance else 0.0
-        discordant, pmf = _truncated_binomial(items, discordance)
+    discordance = np.clip(2 * gain_rates + epsilon, 0.0, 1.0)
+    loss_share = np.divide(gain_rates + epsilon, discordance, out=np.zeros(len(gain_rates)), where=discordance > 0)
+    loss_share = np.clip(loss_share, 0.0, 1.0)
+    discordant, pmf = _truncated_binomials(items, discordance)
 
-        # Given D, T is at most the statistic if and only if L is at most this number.
-        max_losses = np.floor((discordant + items * target + statistic * np.sqrt(discordant + 1)) / 2 + _ROUNDING_SLACK)
-        conditional_tail = scipy.special.bdtr(np.clip(max_losses, 0, discordant), discordant, loss_share)
-        conditional_tail[max_losses >= discordant] = 1.0
-        conditional_tail[max_losses < 0] = 0.0
+    # Given D, T is at most the statistic if and only if L is at most this number.
+    max_losses = np.floor((discordant + items * target + statistic * np.sqrt(discordant + 1)) / 2 + _ROUNDING_SLACK)
 
-        # To be conservative, the truncated values of D count as part of the tail.
-        tails[index] = float((pmf * conditional_tail).sum()) + 2 * _TRUNCATED_MASS
+    # The distribution function takes most of the time, so it is computed only where it counts.
+    conditional_tail = np.where(max_losses >= discordant, 1.0, np.zeros_like(pmf))
+    row, column = np.nonzero((pmf > 0) & (max_losses >= 0) & (max_losses < discordant))
+    conditional_tail[row, column] = scipy.special.bdtr(max_losses[column], discordant[column], loss_share[row])
 
+    # To be conservative, the truncated values of D count as part of the tail.
+    tails: FloatArray = (pmf * conditional_tail).sum(axis=1) + 2 * _TRUNCATED_MASS
     return tails
 
 
-def _truncated_binomial(trials: int, rate: float) -> tuple[IntArray, FloatArray]:
-    """Return the values of a binomial distribution and their probabilities, without `_TRUNCATED_MASS` at each end."""
+def _truncated_binomials(trials: int, rates: FloatArray) -> tuple[IntArray, FloatArray]:
+    """Return the values of binomial distributions, and their probabilities in an array of shape (rates, values).
+
+    Each distribution is cut off by at most `_TRUNCATED_MASS` at each end, where its probabilities are 0.
+    """
+    rate = rates[:, None]
     mean = trials * rate
-    variance = trials * rate * (1 - rate)
+    variance = mean * (1 - rate)
 
     # Bernstein's inequality.
     exponent = -math.log(_TRUNCATED_MASS)
-    radius = exponent / 3 + math.sqrt(exponent**2 / 9 + 2 * exponent * variance)
-    values = np.arange(max(math.floor(mean - radius), 0), min(math.ceil(mean + radius), trials) + 1)
+    radius = exponent / 3 + np.sqrt(exponent**2 / 9 + 2 * exponent * variance)
+    lowest = np.maximum(np.floor(mean - radius), 0)
+    highest = np.minimum(np.ceil(mean + radius), trials)
+    values = np.arange(int(lowest.min()), int(highest.max()) + 1)
 
     gammaln = scipy.special.gammaln
     log_combinations = gammaln(trials + 1) - gammaln(values + 1) - gammaln(trials - values + 1)
     pmf = np.exp(log_combinations + scipy.special.xlogy(values, rate) + scipy.special.xlog1py(trials - values, -rate))
-    return values, pmf
+    return values, np.where((lowest <= values) & (values <= highest), pmf, 0.0)

@@ -18,10 +18,12 @@ ROOT = Path(__file__).parent.parent.parent
 
 def imported(tree: ast.AST) -> set[str]:
     """Top-level names of the modules that code needs, without those whose `ImportError` it expects."""
-    guards = [n for n in ast.walk(tree) if isinstance(n, ast.Try | ast.With) and "ImportError" in ast.dump(n)]
-    optional = {id(part) for guard in guards for part in guard.body}
+    nodes = list(ast.walk(tree))
+    blocks = [node for node in nodes if isinstance(node, ast.Try | ast.With)]
+    importing = [block for block in blocks if any(isinstance(part, ast.Import | ast.ImportFrom) for part in block.body)]
+    optional = {id(part) for block in importing if "ImportError" in ast.dump(block) for part in block.body}
     found = set[str]()
-    for node in ast.walk(tree):
+    for node in nodes:
         if isinstance(node, ast.Import) and id(node) not in optional:
             found |= {name.name for name in node.names}
         elif isinstance(node, ast.ImportFrom) and node.module and id(node) not in optional:
@@ -47,7 +49,7 @@ def test_every_import_is_of_a_declared_dependency() -> None:
     project = tomllib.loads((ROOT / "pyproject.toml").read_text(encoding="utf-8"))["project"]
     declared = names([*project["dependencies"], *chain.from_iterable(project["optional-dependencies"].values())])
     brought = names(entry for name in declared - {"ray"} for entry in always_needs(name))
-    trees = [ast.parse(path.read_text(encoding="utf-8")) for path in (ROOT / "coe").rglob("*.py")]
+    trees = (ast.parse(path.read_text(encoding="utf-8")) for path in (ROOT / "coe").rglob("*.py"))
     distributions = packages_distributions()
     unknown = {
         name
