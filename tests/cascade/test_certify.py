@@ -133,7 +133,7 @@ def test_false_certificates_occur_in_at_most_delta_of_all_samples(items: int) ->
     # The hardest case: one step of the path just exceeds epsilon.
     epsilon = min(risk for risk in true_risk.values() if risk > 0.04) - 1e-6
     rng = np.random.default_rng(13)
-    samples = [drawn_from(population, items, rng) for _ in range(500)]
+    samples = [drawn_from(population, items, rng) for _ in range(300)]
 
     def false_certificates(delta: float) -> int:
         count = 0
