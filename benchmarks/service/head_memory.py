@@ -11,6 +11,7 @@ from __future__ import annotations
 
 import argparse
 import os
+import secrets
 import subprocess
 import sys
 import tempfile
@@ -36,6 +37,7 @@ def main() -> None:
     args = parser.parse_args()
 
     os.environ.update(SERVE_ENV, RAY_ADDRESS=f"127.0.0.1:{PORT}")
+    os.environ.update(RAY_AUTH_MODE="token", RAY_AUTH_TOKEN=secrets.token_hex())
     start = [PROGRAMS / "ray", "start", "--head", "--block", "--disable-usage-stats", f"--port={PORT}"]
     serve = [PROGRAMS / "serve", "run", "--non-blocking", "coe.serve:app", "project=.", "local=true"]
 
