@@ -17,8 +17,7 @@ from tests.support import torchscript
 
 pytestmark = [pytest.mark.slow, pytest.mark.filterwarnings("ignore")]
 
-STEPS = 20
-X = torch.rand(2, STEPS, 128, generator=torch.Generator().manual_seed(0))
+X = torch.rand(2, 100, 128, generator=torch.Generator().manual_seed(0))
 
 
 class Calling(nn.Module):
@@ -75,14 +74,14 @@ def test_forms_of_a_recurrent_layer(kind, options, tmp_path):
     works = [*map(in_torch, (padded, Calling(layer, packed), steps_first, *saved)), in_onnx(padded, tmp_path)]
 
     assert_alike(works)
-    assert {work.recurrent_steps for work in works} == {4 * STEPS if options else STEPS}
+    assert {work.recurrent_steps for work in works} == {400 if options else 100}
 
 
 def test_a_loop_over_a_cell_has_the_layers_arithmetic_and_its_own_launches():
     cells = in_torch(Calling(nn.LSTMCell(128, 64), lambda cell, x: [cell(step) for step in x.unbind(1)]))
 
     assert cells.flops == in_torch(nn.LSTM(128, 64, batch_first=True)).flops
-    assert 3 * STEPS <= cells.calls <= 4 * STEPS
+    assert 300 <= cells.calls <= 400
 
 
 def test_forms_of_a_linear_layer(tmp_path):
@@ -110,7 +109,7 @@ def test_forms_of_attention_in_onnx(tmp_path):
     expected = in_torch(Calling(None, lambda _, x: torch.softmax(x @ x.mT, -1) @ x)).flops
     own = {"domain": "com.microsoft", "num_heads": 2}
 
-    assert of_node("Attention", [(2, 2, STEPS, 64)] * 3, tmp_path).flops == expected
+    assert of_node("Attention", [(2, 2, 100, 64)] * 3, tmp_path).flops == expected
     assert of_node("MultiHeadAttention", [X.shape] * 3, tmp_path, **own).flops == expected
 
     projected = of_node("Attention", [X.shape, (128, 384), (384,)], tmp_path, **own)
