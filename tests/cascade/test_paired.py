@@ -34,6 +34,14 @@ def test_tail_matches_the_multinomial(n: int, observed: float, epsilon: float, t
     assert _lower_tail(observed, n, epsilon, target, np.array([gain]))[0] == pytest.approx(exact, abs=1e-6)
 
 
+def test_a_grid_has_the_tails_of_its_single_rates() -> None:
+    """The rates are so far apart that their likely numbers of discordant items do not overlap."""
+    gain_rates = np.array([0.0, 0.05, 0.3])
+    alone = [_lower_tail(-1.5, 2000, 0.02, 0.02, np.array([rate]))[0] for rate in gain_rates]
+
+    assert _lower_tail(-1.5, 2000, 0.02, 0.02, gain_rates) == pytest.approx(alone, rel=1e-12)
+
+
 @pytest.mark.slow
 @pytest.mark.parametrize(("n", "most"), [(40, 40), (200, 50), pytest.param(600, 50, marks=pytest.mark.long)])
 @pytest.mark.parametrize("epsilon", [0.005, 0.02])
